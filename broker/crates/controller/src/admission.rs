@@ -122,7 +122,7 @@ fn voting_replicas(lane: &LaneRecord) -> impl Iterator<Item = &LaneReplica> {
 /// Looks at the lanes that are waiting for this broker, and returns whether all their other voting replicas are on
 /// running brokers. If not, an unreachable replica may still have the records that the operator is about to give up.
 /// `answers` returns whether a broker is running, either with its data or with an empty disk.
-pub fn is_every_copy_at_hand(
+pub fn is_every_replica_available(
     state: &State,
     id: BrokerId,
     answers: impl Fn(BrokerId) -> bool,

@@ -37,7 +37,7 @@ use super::health::BrokerHealth;
 use super::lane::LaneRecord;
 use super::state::State;
 use super::status::ReplicationStatus;
-use super::supervision::{LaneSupervision, Leadership, Round, TransferOffer};
+use super::supervision::{CheckInputs, LaneSupervision, Leadership, TransferOffer};
 
 /// Supervises all replicated lanes, as described in the module docs. Used only while this broker is the controller
 /// leader.
@@ -187,7 +187,7 @@ impl Failover {
         let proposed = self.lanes.values().filter_map(LaneSupervision::proposed_transfer);
         let mut in_transfer = brokers_in_transfer(state);
         in_transfer.extend(proposed.flatten());
-        let round = &mut Round { now, state, brokers: &self.brokers, in_transfer };
+        let inputs = &mut CheckInputs { now, state, brokers: &self.brokers, in_transfer };
         let mut next = Monotonic(u64::MAX);
         let mut commands = Vec::new();
         for record in state.lanes().iter().filter(|lane| lane.is_replicated()) {
@@ -195,7 +195,7 @@ impl Failover {
             if lane.is_awaiting_command(record) {
                 continue;
             }
-            let check = lane.check(record, round);
+            let check = lane.check(record, inputs);
             next = next.min(check.next);
             commands.extend(check.command);
         }

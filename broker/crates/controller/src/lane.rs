@@ -134,7 +134,7 @@ impl LaneRecord {
     }
 
     /// True while the new replicas of a formerly single-replica lane are learners.
-    pub fn is_leaving_one_copy(&self) -> bool {
+    pub fn is_leaving_one_replica(&self) -> bool {
         self.replicas.len() == 1 && self.target_replicas.is_some()
     }
 
@@ -238,7 +238,8 @@ impl LaneRecord {
         };
         // A transfer targets the current leader if, and only if, it is a reassignment.
         let is_move = self.transfer.is_none_or(|transfer| {
-            let is_to_leader = self.leader_id() == Some(transfer.to) || self.is_leaving_one_copy();
+            let is_to_leader =
+                self.leader_id() == Some(transfer.to) || self.is_leaving_one_replica();
             self.replica(transfer.to).is_some() && is_to_leader == self.target_replicas.is_some()
         });
         let is_change = self.target_replicas.as_deref().is_none_or(|next| {

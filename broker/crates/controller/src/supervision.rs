@@ -42,7 +42,7 @@ pub(super) const PROGRESS_VALID_FOR: Nanos = Nanos::from_secs(3);
 const NEVER: Monotonic = Monotonic(u64::MAX);
 
 /// The inputs to one sweep of checks across all lanes.
-pub(super) struct Round<'a> {
+pub(super) struct CheckInputs<'a> {
     pub now: Monotonic,
     pub state: &'a State,
     pub brokers: &'a BrokerHealth,
@@ -50,7 +50,7 @@ pub(super) struct Round<'a> {
     pub in_transfer: BTreeSet<BrokerId>,
 }
 
-impl Round<'_> {
+impl CheckInputs<'_> {
     fn could_lead(&self, broker: BrokerId) -> bool {
         self.brokers.could_lead(broker, self.now)
     }
@@ -231,15 +231,15 @@ impl LaneSupervision {
     }
 
     /// Finds the command that is due for the lane.
-    pub fn check(&mut self, lane: &LaneRecord, round: &mut Round<'_>) -> Check {
+    pub fn check(&mut self, lane: &LaneRecord, inputs: &mut CheckInputs<'_>) -> Check {
         self.proposal = None;
         let check = match Leadership::of(lane) {
-            None => self.check_election(lane, round),
-            Some(leader) => match self.check_leader(lane, leader, round) {
+            None => self.check_election(lane, inputs),
+            Some(leader) => match self.check_leader(lane, leader, inputs) {
                 Check { command: None, next } => {
                     let transfer = match lane.transfer {
-                        None => self.start_transfer(lane, leader, round),
-                        Some(transfer) => self.check_transfer(lane, leader, transfer, round),
+                        None => self.start_transfer(lane, leader, inputs),
+                        Some(transfer) => self.check_transfer(lane, leader, transfer, inputs),
                     };
                     Check { next: transfer.next.min(next), ..transfer }
                 }
@@ -259,25 +259,30 @@ impl LaneSupervision {
     }
 
     /// Replaces the leader if it has failed. See `failover.rs` for the reasons.
-    fn check_leader(&mut self, lane: &LaneRecord, leader: Leadership, round: &Round<'_>) -> Check {
+    fn check_leader(
+        &mut self,
+        lane: &LaneRecord,
+        leader: Leadership,
+        inputs: &CheckInputs<'_>,
+    ) -> Check {
         self.fence.take_if(|fence| fence.epoch() <= lane.epoch);
-        let mut served_at = self.led_since(leader, round.now);
+        let mut served_at = self.led_since(leader, inputs.now);
         if let Some(at) = self.reports.served_at(leader) {
             self.failures.leaderships = 0;
             self.failures.leaders.clear();
             served_at = at;
         }
         let has_stepped_down = self.reports.stepped_down == Some(leader);
-        if has_stepped_down || !round.could_lead(leader.broker) {
-            return Check::propose(fence_next_epoch(lane), round.now);
+        if has_stepped_down || !inputs.could_lead(leader.broker) {
+            return Check::propose(fence_next_epoch(lane), inputs.now);
         }
         self.failures.elections = 0;
         let must_serve_by = served_at + SERVE_BACKOFF.pause(self.failures.leaderships);
-        if round.now >= must_serve_by {
+        if inputs.now >= must_serve_by {
             self.failures.leaderships = self.failures.leaderships.saturating_add(1);
-            return Check::propose(fence_next_epoch(lane), round.now);
+            return Check::propose(fence_next_epoch(lane), inputs.now);
         }
-        Check::wait(round.until_unreachable(leader.broker, must_serve_by))
+        Check::wait(inputs.until_unreachable(leader.broker, must_serve_by))
     }
 
     /// When this broker first saw this leader.
@@ -296,9 +301,9 @@ impl LaneSupervision {
         &mut self,
         lane: &LaneRecord,
         leader: Leadership,
-        round: &mut Round<'_>,
+        inputs: &mut CheckInputs<'_>,
     ) -> Check {
-        let to = self.choose_transfer_target(leader, round);
+        let to = self.choose_transfer_target(leader, inputs);
         let (lane, epoch) = (lane.id, lane.epoch);
         let command = to.map(|to| Command::LaneSetTransfer { lane, epoch, to: Some(to) });
         Check { command, next: NEVER }
@@ -310,36 +315,36 @@ impl LaneSupervision {
         lane: &LaneRecord,
         leader: Leadership,
         transfer: LeaderTransfer,
-        round: &mut Round<'_>,
+        inputs: &mut CheckInputs<'_>,
     ) -> Check {
         let id = lane.id;
         let epoch = lane.epoch;
         let number = transfer.number;
         if self.reports.transfer_ready == Some((leader, number)) {
             let finish = Command::LaneFinishTransfer { lane: id, epoch, number };
-            return Check::propose(finish, round.now);
+            return Check::propose(finish, inputs.now);
         }
 
         let cancel = Command::LaneSetTransfer { lane: id, epoch, to: None };
         if lane.target_replicas.is_some() {
             let added = lane
                 .adding_replicas()
-                .filter_map(|replica| round.brokers.unreachable_at(replica.broker));
+                .filter_map(|replica| inputs.brokers.unreachable_at(replica.broker));
             let until = added.map(|at| at + REASSIGN_SILENCE_MAX).min().unwrap_or(NEVER);
             // During a reassignment, a leader offers a leadership transfer only if it is draining or its disk is full.
             // Such an offer cancels the reassignment. The leader keeps repeating the offer, so the transfer can start
             // afterwards.
             let is_over =
-                round.now >= until || self.choose_transfer_target(leader, round).is_some();
+                inputs.now >= until || self.choose_transfer_target(leader, inputs).is_some();
             return Check { command: is_over.then_some(cancel), next: until };
         }
 
-        let until = self.transferring_since(number, round.now) + TRANSFER_TIMEOUT;
-        if round.now >= until || !round.could_lead(transfer.to) {
-            self.failures.transfer_at = Some(round.now);
-            return Check::propose(cancel, round.now);
+        let until = self.transferring_since(number, inputs.now) + TRANSFER_TIMEOUT;
+        if inputs.now >= until || !inputs.could_lead(transfer.to) {
+            self.failures.transfer_at = Some(inputs.now);
+            return Check::propose(cancel, inputs.now);
         }
-        Check::wait(round.until_unreachable(transfer.to, until))
+        Check::wait(inputs.until_unreachable(transfer.to, until))
     }
 
     /// When this broker first saw this transfer of the current leader.
@@ -356,33 +361,34 @@ impl LaneSupervision {
     fn choose_transfer_target(
         &mut self,
         leader: Leadership,
-        round: &mut Round<'_>,
+        inputs: &mut CheckInputs<'_>,
     ) -> Option<BrokerId> {
         let offer = self.reports.offer.take().filter(|offer| offer.from == leader)?;
         let retry_after = if offer.is_draining { DRAIN_RETRY_AFTER } else { TRANSFER_RETRY_AFTER };
-        let is_too_early = self.failures.transfer_at.is_some_and(|at| round.now < at + retry_after);
-        if round.now >= offer.at + OFFER_VALID_FOR || is_too_early {
+        let is_too_early =
+            self.failures.transfer_at.is_some_and(|at| inputs.now < at + retry_after);
+        if inputs.now >= offer.at + OFFER_VALID_FOR || is_too_early {
             return None;
         }
         let may_lead = |to: &BrokerId| {
-            *to != leader.broker && round.could_lead(*to) && !round.should_not_lead(*to)
+            *to != leader.broker && inputs.could_lead(*to) && !inputs.should_not_lead(*to)
         };
         let to = offer.to.into_iter().find(may_lead)?;
         if offer.is_draining {
             return Some(to);
         }
         let ends = [leader.broker, to];
-        if ends.iter().any(|id| round.in_transfer.contains(id)) {
+        if ends.iter().any(|id| inputs.in_transfer.contains(id)) {
             return None;
         }
-        round.in_transfer.extend(ends);
+        inputs.in_transfer.extend(ends);
         Some(to)
     }
 
     /// Appoints a leader if the replicas' replies allow it, or begins another epoch if they never will.
-    fn check_election(&mut self, lane: &LaneRecord, round: &Round<'_>) -> Check {
+    fn check_election(&mut self, lane: &LaneRecord, inputs: &CheckInputs<'_>) -> Check {
         self.phase = Phase::Electing;
-        if lane.is_leaving_one_copy()
+        if lane.is_leaving_one_replica()
             && let Some(Leadership { epoch, .. }) =
                 self.reports.stepped_down.filter(|leader| leader.epoch >= lane.epoch)
         {
@@ -390,7 +396,7 @@ impl LaneSupervision {
             // epoch.
             return Check::propose(
                 Command::LaneFence { lane: lane.id, epoch: epoch.next() },
-                round.now,
+                inputs.now,
             );
         }
 
@@ -398,22 +404,22 @@ impl LaneSupervision {
         let Some(fence) = self.fence.as_mut().filter(|fence| fence.epoch() >= lane.epoch) else {
             return Check::wait(NEVER);
         };
-        let could_lead = |broker| round.could_lead(broker);
-        let should_not_lead = |broker| round.should_not_lead(broker);
+        let could_lead = |broker| inputs.could_lead(broker);
+        let should_not_lead = |broker| inputs.should_not_lead(broker);
         let failed = &mut self.failures.leaders;
-        if let Some(command) = fence.decide(lane, round.now, could_lead, should_not_lead, failed) {
+        if let Some(command) = fence.decide(lane, inputs.now, could_lead, should_not_lead, failed) {
             if let Command::LaneLeader { broker, .. } = command {
                 // A new leader counts as failed until it starts serving.
                 failed.retain(|id| *id != broker);
                 failed.push(broker);
             }
-            return Check::propose(command, round.now);
+            return Check::propose(command, inputs.now);
         }
 
         // The desired leader may become unreachable while the election waits for it.
-        let desired = round.brokers.unreachable_at(lane.desired_leader());
+        let desired = inputs.brokers.unreachable_at(lane.desired_leader());
         let wait_until = fence.preferred_wait_until().map_or(NEVER, |until| {
-            desired.filter(|at| *at > round.now).map_or(until, |at| at.min(until))
+            desired.filter(|at| *at > inputs.now).map_or(until, |at| at.min(until))
         });
 
         // Another epoch helps only if a quorum has replied and there is still no replica eligible to lead.
@@ -421,18 +427,18 @@ impl LaneSupervision {
             return Check::wait(wait_until);
         }
         let retry_at = fence.changed_at() + FENCE_BACKOFF.pause(self.failures.elections);
-        if round.now < retry_at {
+        if inputs.now < retry_at {
             return Check::wait(wait_until.min(retry_at));
         }
 
-        if lane.is_leaving_one_copy() {
+        if lane.is_leaving_one_replica() {
             // The lane was about to get more replicas, but its only existing one is damaged and cannot be elected.
             // Cancel the reassignment, so that the lane serves as a single-replica lane again.
             let cancel = Command::LaneSetTransfer { lane: lane.id, epoch: lane.epoch, to: None };
-            return Check::propose(cancel, round.now);
+            return Check::propose(cancel, inputs.now);
         }
         self.failures.elections = self.failures.elections.saturating_add(1);
-        Check::propose(fence_next_epoch(lane), round.now)
+        Check::propose(fence_next_epoch(lane), inputs.now)
     }
 
     /// The leaders appointed since the lane was last served, oldest first.

@@ -26,7 +26,7 @@ const WINDOW_BYTES_MAX: u64 = 4 * WINDOW_BYTES;
 /// Timeout for a read. Aborted records do not count toward the byte limit, so only time bounds a window full of them.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
 /// Matches on a page that are at most this many offsets apart are read together.
-const GAP_MAX: u64 = 100;
+const DISTANCE_MAX: u64 = 100;
 const PROBLEMS_MAX: usize = 5;
 
 pub struct Search {
@@ -181,7 +181,9 @@ impl Search {
         let mut sorted = found.to_vec();
         sorted.sort_unstable();
         let mut loaded = BTreeMap::new();
-        for run in sorted.chunk_by(|left, right| left.0 == right.0 && right.1 - left.1 <= GAP_MAX) {
+        for run in
+            sorted.chunk_by(|left, right| left.0 == right.0 && right.1 - left.1 <= DISTANCE_MAX)
+        {
             let ((partition, first), (_, last)) = (run[0], run[run.len() - 1]);
             let result = source.read(partition, first..last + 1, |record| {
                 let location = (partition, record.offset().0);

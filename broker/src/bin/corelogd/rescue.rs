@@ -83,8 +83,8 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
              `corelog bucket attach {url} --take-over`."
         );
     }
-    let gaps = recovery.gaps();
-    say(&mending_report(recovery.carry_out()?, gaps));
+    let jumps = recovery.jumps();
+    say(&mending_report(recovery.carry_out()?, jumps));
     say(&steps);
     if is_secured {
         say(

@@ -160,9 +160,9 @@ fn report(restored: &Restored, only: Option<&str>) -> String {
 }
 
 /// Describes the changes made by a restore or a recovery that affect the old cluster's clients.
-pub fn mending_report(mended: Mended, gaps: OffsetJumps) -> String {
+pub fn mending_report(mended: Mended, jumps: OffsetJumps) -> String {
     let Mended { fenced_ids, open_transactions, offsets_cut_back } = mended;
-    let offsets = match gaps.offsets() {
+    let offsets = match jumps.offsets() {
         0 => "New records get the next offsets, which lost records may have had.".into(),
         count => format!(
             "New records skip {count} offsets, so that no consumer's old position hides them."

@@ -116,7 +116,7 @@ fn repair_of(folder: LaneFolder, root: ObjectRef, partition: PartitionId) -> Rep
         local_start: Offset(2),
         remote_log_end: Offset(4),
         compacted_end: Offset(4),
-        gaps: Vec::new(),
+        holes: Vec::new(),
         aborted: Vec::new(),
         aborted_from: Offset(4),
         latest: Times::NONE,

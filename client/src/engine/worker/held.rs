@@ -50,7 +50,7 @@ struct HeldJob {
 
 /// The result of one batch of renewals.
 #[derive(Debug, Default)]
-pub(super) struct Round {
+pub(super) struct DueRenewals {
     /// Keyed by lease length in ms.
     pub renewals: BTreeMap<u32, Vec<Receipt>>,
     /// The jobs that have just reached `processing_max`.
@@ -113,14 +113,14 @@ impl Held {
     }
 
     /// Returns the renewals that are due. A failed renewal is not retried, because the next batch includes another one.
-    pub fn take_round(&mut self, now: Monotonic) -> Option<Round> {
+    pub fn take_due_renewals(&mut self, now: Monotonic) -> Option<DueRenewals> {
         self.renew_at.take_if(|at| *at <= now)?;
-        let mut round = Round::default();
+        let mut due = DueRenewals::default();
         for (&receipt, job) in &mut self.jobs {
             let Some(until) = job.renewed_until else { continue };
             if until <= now {
                 job.renewed_until = None;
-                round.overdue.push(receipt);
+                due.overdue.push(receipt);
                 // Stop counting the job as isolated, so that a hung handler does not keep the worker from taking other
                 // jobs.
                 self.isolated.take_if(|isolated| *isolated == receipt);
@@ -130,13 +130,13 @@ impl Held {
             let (period, stale_at) = (job.terms.renewal_nanos(), job.terms.stale_at());
             let mut next = now.after(period);
             if stale_at <= now.after(period / 2) || job.is_renewed_by_hand(now) {
-                round.renewals.entry(job.terms.length_ms).or_default().push(receipt);
+                due.renewals.entry(job.terms.length_ms).or_default().push(receipt);
             } else {
                 next = next.min(stale_at);
             }
             self.renew_at = Some(self.renew_at.map_or(next, |planned| planned.min(next)));
         }
-        Some(round)
+        Some(due)
     }
 
     /// The time until which the lease is guaranteed to last, or `None` if it has ended.

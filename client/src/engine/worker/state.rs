@@ -299,19 +299,19 @@ impl<T> Worker<'_, T> {
         let now = self.cx.now;
         let detached_by = if self.state.is_stopping() { Monotonic::NEVER } else { now };
         let mut detached = self.state.held.take_detached(detached_by);
-        if let Some(round) = self.state.held.take_round(now) {
-            for (length_ms, receipts) in round.renewals {
+        if let Some(due) = self.state.held.take_due_renewals(now) {
+            for (length_ms, receipts) in due.renewals {
                 let length = Duration::from_millis(length_ms.into());
                 self.queue_ack(&receipts, &Ack::Renew(Some(length)), now);
                 self.flush();
             }
-            if let Some(receipt) = round.overdue.first() {
+            if let Some(receipt) = due.overdue.first() {
                 let QueueConfig { topic, queue, processing_max, .. } = &self.state.config;
                 tracing::warn!(topic, queue, %receipt, ?processing_max, "a job takes too long, and its lease runs out");
             }
             // Detach the overdue jobs. It is the job that has failed, so the broker must not take the expiry of its
             // lease for a sign that the worker has died.
-            detached.extend(round.overdue);
+            detached.extend(due.overdue);
         }
         if !detached.is_empty() {
             self.queue_ack(&detached, &Ack::Detach, now.after(self.cx.config.request_nanos_max));

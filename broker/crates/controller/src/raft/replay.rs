@@ -37,7 +37,7 @@ pub enum ReplayError {
     BadRecord,
     /// The predecessor of an entry is missing.
     #[error("entry {expected} is missing before entry {found}")]
-    Gap { expected: u64, found: u64 },
+    MissingEntries { expected: u64, found: u64 },
     /// An entry has a lower term than its predecessor.
     #[error("the term decreases at entry {index}")]
     TermDecreased { index: u64 },
@@ -90,7 +90,7 @@ impl LogReplay {
         };
         let first = recovered.log.front().map_or(base.0 + 1, |entry| entry.index);
         if first != base.0 + 1 {
-            return Err(ReplayError::Gap { expected: base.0 + 1, found: first });
+            return Err(ReplayError::MissingEntries { expected: base.0 + 1, found: first });
         }
         let last = recovered.log.back().map_or(base, |entry| (entry.index, entry.term));
         let hard = &mut recovered.hard;
@@ -135,7 +135,7 @@ impl LogReplay {
                 Some(ReplayError::TermDecreased { index: entry.index })
             }
             Some((index, _)) if !follows && base.is_some() => {
-                Some(ReplayError::Gap { expected: index + 1, found: entry.index })
+                Some(ReplayError::MissingEntries { expected: index + 1, found: entry.index })
             }
             _ => None,
         };

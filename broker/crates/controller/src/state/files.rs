@@ -102,7 +102,7 @@ impl State {
         brokers: Vec<BrokerRecord>,
         replicas: impl Iterator<Item = LaneReplica>,
     ) -> Self {
-        let with_one_copy = |(lane, replica): (&LaneRecord, LaneReplica)| LaneRecord {
+        let with_one_replica = |(lane, replica): (&LaneRecord, LaneReplica)| LaneRecord {
             // Keep the epoch. The other replicas' files have promised it, and a later reassignment may reuse those
             // files.
             epoch: lane.epoch,
@@ -111,7 +111,7 @@ impl State {
             ..LaneRecord::new(lane.id, [replica].into())
         };
         let mut state = self.clone();
-        state.lanes = Arc::new(self.lanes.iter().zip(replicas).map(with_one_copy).collect());
+        state.lanes = Arc::new(self.lanes.iter().zip(replicas).map(with_one_replica).collect());
         assert_eq!(state.lanes.len(), self.lanes.len());
 
         state.brokers = Arc::new(brokers);

@@ -84,7 +84,7 @@ impl State {
         match self.replicated(id) {
             Some(lane) if epoch > lane.epoch => self.change(id, |lane| {
                 lane.epoch = epoch;
-                if lane.is_leaving_one_copy() {
+                if lane.is_leaving_one_replica() {
                     // The lane still has only one voting replica. If it has no leader, this fence only skips the epochs
                     // that the log has already used. If it has a leader, that leader has failed and no other replica
                     // can be elected, so cancel the reassignment.
@@ -115,7 +115,7 @@ impl State {
         match self.replicated(id) {
             Some(lane)
                 if lane.epoch == epoch
-                    && (lane.leader.is_some() || lane.is_leaving_one_copy())
+                    && (lane.leader.is_some() || lane.is_leaving_one_replica())
                     && lane.transfer.is_some() != to.is_some()
                     && to.is_none_or(|to| {
                         lane.replica(to).is_some() && lane.leader_id() != Some(to)

@@ -14,7 +14,7 @@ use super::{Context, Coordinator, GroupSettings, Journal, Record, WorkBudget};
 
 impl Coordinator {
     /// Removes all members, and moves each committed offset that is at or past the restored end of its partition to the
-    /// first offset that new records will get. `gap_of` returns the range between those two offsets (the offset jump),
+    /// first offset that new records will get. `jump_of` returns the range between those two offsets (the offset jump),
     /// if the partition's end is known. Returns the number of committed offsets that were beyond the end.
     ///
     /// The groups count as used at `now`, so that the time elapsed since the restore point does not expire any offsets.
@@ -23,7 +23,7 @@ impl Coordinator {
         metadata: &State,
         now: Wall,
         journal: &mut Journal,
-        gap_of: impl Fn(PartitionId) -> Option<Range<Offset>>,
+        jump_of: impl Fn(PartitionId) -> Option<Range<Offset>>,
     ) -> usize {
         let settings = GroupSettings::default();
         let cx = Context {
@@ -44,15 +44,15 @@ impl Coordinator {
         let mut count = 0;
         for (name, group) in &self.groups {
             for committed in group.offsets.values() {
-                let Some(gap) = gap_of(committed.partition) else { continue };
-                if committed.offset >= gap.start && committed.offset != gap.end {
+                let Some(jump) = jump_of(committed.partition) else { continue };
+                if committed.offset >= jump.start && committed.offset != jump.end {
                     let cut = CommittedOffset {
-                        offset: gap.end,
+                        offset: jump.end,
                         leader_epoch: Epoch(0),
                         ..CommittedOffset::clone(committed)
                     };
                     journal.push(name, Record::Offset(Arc::new(cut)));
-                    count += usize::from(committed.offset > gap.start);
+                    count += usize::from(committed.offset > jump.start);
                 }
             }
         }

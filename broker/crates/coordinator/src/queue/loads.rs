@@ -15,13 +15,13 @@ use super::{READ_BYTES_MAX, WantedRead};
 
 /// A read is extended to the next requested record if that record is at most this far away. This wastes little, because
 /// a separate read would have to start at an index entry, about as far before the record.
-const GAP_BYTES_MAX: usize = 32 << 10;
+const SKIP_BYTES_MAX: usize = 32 << 10;
 
-/// The same limit as `GAP_BYTES_MAX`, but for records whose exact position in the segment is known. It is smaller
+/// The same limit as `SKIP_BYTES_MAX`, but for records whose exact position in the segment is known. It is smaller
 /// because a separate read would waste only about one block.
-const EXTENT_GAP_BYTES_MAX: usize = 4 << 10;
+const EXTENT_SKIP_BYTES_MAX: usize = 4 << 10;
 
-/// With more than this many requested records, reads of exact positions also use the larger `GAP_BYTES_MAX`. A queue
+/// With more than this many requested records, reads of exact positions also use the larger `SKIP_BYTES_MAX`. A queue
 /// issues one read at a time, so reading so many records individually would take seconds and deliver them late.
 const EXACT_READS_MAX: usize = 8_192;
 
@@ -59,11 +59,11 @@ impl Loads {
         let mut bytes = 0;
         for (offset, record) in self.wanted.range(from..) {
             // Assume that the records in between are the same size as the one that follows them.
-            let gap_bytes = record.bytes.saturating_mul((offset.0 - end.0) as usize);
-            if gap_bytes > GAP_BYTES_MAX || bytes >= READ_BYTES_MAX {
+            let skip_bytes = record.bytes.saturating_mul((offset.0 - end.0) as usize);
+            if skip_bytes > SKIP_BYTES_MAX || bytes >= READ_BYTES_MAX {
                 break;
             }
-            bytes += gap_bytes + record.bytes;
+            bytes += skip_bytes + record.bytes;
             end = offset.next();
         }
         Some(WantedRead { from, bytes, extent: self.extent_from(from) })
@@ -72,13 +72,13 @@ impl Loads {
     /// The segment byte range that covers this record and the requested records that follow closely.
     fn extent_from(&self, from: Offset) -> Option<Range<u32>> {
         let is_crowded = self.wanted.len() > EXACT_READS_MAX;
-        let gap_bytes_max = if is_crowded { GAP_BYTES_MAX } else { EXTENT_GAP_BYTES_MAX };
+        let skip_bytes_max = if is_crowded { SKIP_BYTES_MAX } else { EXTENT_SKIP_BYTES_MAX };
 
         let mut places = self.wanted.range(from..).map_while(|(_, record)| record.place);
         let mut extent = places.next()?.positions();
         for next in places.map(|place| place.positions()) {
-            let gap_bytes = next.start.checked_sub(extent.end);
-            let is_near = gap_bytes.is_some_and(|bytes| bytes as usize <= gap_bytes_max);
+            let skip_bytes = next.start.checked_sub(extent.end);
+            let is_near = skip_bytes.is_some_and(|bytes| bytes as usize <= skip_bytes_max);
             if !is_near || extent.len() >= READ_BYTES_MAX {
                 break;
             }

@@ -59,7 +59,7 @@ pub const METADATA_FILE: &str = "recovery.metadata";
 pub struct Recovery {
     survivors: Survivors,
     plan: Plan,
-    gaps: OffsetJumps,
+    jumps: OffsetJumps,
 }
 
 /// A broker of the new cluster.
@@ -86,16 +86,16 @@ impl Recovery {
             survivors.adopt(&surveys)?;
         }
         let plan = Plan::new(surveys)?;
-        Ok(Self { survivors, gaps: OffsetJumps::new(plan.metadata(), 1), plan })
+        Ok(Self { survivors, jumps: OffsetJumps::new(plan.metadata(), 1), plan })
     }
 
     /// Lets new records reuse the offsets of lost ones.
     pub fn reuse_offsets(&mut self) {
-        self.gaps = OffsetJumps::new(self.plan.metadata(), 0);
+        self.jumps = OffsetJumps::new(self.plan.metadata(), 0);
     }
 
-    pub fn gaps(&self) -> OffsetJumps {
-        self.gaps
+    pub fn jumps(&self) -> OffsetJumps {
+        self.jumps
     }
 
     /// The URL of the old cluster's bucket, if it had one.
@@ -188,7 +188,7 @@ impl Recovery {
                 |error| StartError::directory(holder, "write the new metadata to", error),
             )?;
         }
-        let mended = mend::mend(&self.survivors, &self.plan, self.gaps)?;
+        let mended = mend::mend(&self.survivors, &self.plan, self.jumps)?;
 
         let is_single = self.plan.members().count() == 1;
         for (number, survey) in self.plan.members() {

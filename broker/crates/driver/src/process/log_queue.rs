@@ -88,7 +88,7 @@ pub fn dropped_lines() -> u64 {
 /// known.
 pub(crate) fn pin_to(cores: &[usize]) {
     if let Some(queue) = STDERR.get().filter(|_| !cores.is_empty()) {
-        _ = queue.orders.send(Order::Pin(cores.to_vec()));
+        _ = queue.messages.send(Message::Pin(cores.to_vec()));
     }
 }
 
@@ -113,7 +113,7 @@ impl LogLosses {
 #[derive(Debug)]
 pub struct LogQueue {
     /// The channel is unbounded, so a send never waits. `counts` bounds it.
-    orders: Sender<Order>,
+    messages: Sender<Message>,
     counts: Arc<Counts>,
     bytes_max: usize,
 }
@@ -124,7 +124,7 @@ struct Counts {
     dropped_lines: AtomicU64,
 }
 
-enum Order {
+enum Message {
     Write(Box<[u8]>),
     /// Acknowledged once all earlier lines are written.
     Flush(Sender<()>),
@@ -133,25 +133,25 @@ enum Order {
 
 impl LogQueue {
     fn start(output: impl Write + Send + 'static, bytes_max: usize) -> io::Result<Self> {
-        let (orders, receiver) = mpsc::channel();
+        let (messages, receiver) = mpsc::channel();
         let counts = Arc::new(Counts::default());
         let shared = Arc::clone(&counts);
         let work = move || write_lines(&receiver, output, &shared, bytes_max);
         thread::Builder::new().name("corelog-log".into()).spawn(work)?;
-        Ok(Self { orders, counts, bytes_max })
+        Ok(Self { messages, counts, bytes_max })
     }
 
     fn push(&self, line: &[u8], bytes_max: usize) {
         let add = |queued: usize| Some(queued + memory_of(line)).filter(|sum| *sum <= bytes_max);
         match self.counts.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add) {
-            Ok(_) => _ = self.orders.send(Order::Write(line.into())),
+            Ok(_) => _ = self.messages.send(Message::Write(line.into())),
             Err(_) => _ = self.counts.dropped_lines.fetch_add(1, Ordering::Relaxed),
         }
     }
 
     fn flush(&self) {
         let (done, on_done) = mpsc::channel();
-        _ = self.orders.send(Order::Flush(done));
+        _ = self.messages.send(Message::Flush(done));
         _ = on_done.recv_timeout(OUTPUT_TIMEOUT);
     }
 }
@@ -168,24 +168,24 @@ impl Write for &LogQueue {
 }
 
 fn memory_of(line: &[u8]) -> usize {
-    size_of::<Order>() + line.len()
+    size_of::<Message>() + line.len()
 }
 
 fn write_lines(
-    orders: &Receiver<Order>,
+    messages: &Receiver<Message>,
     mut output: impl Write,
     counts: &Counts,
     bytes_max: usize,
 ) {
     let mut reported_lines = 0;
-    for order in orders {
-        let line = match order {
-            Order::Write(line) => line,
-            Order::Flush(done) => {
+    for message in messages {
+        let line = match message {
+            Message::Write(line) => line,
+            Message::Flush(done) => {
                 _ = done.send(());
                 continue;
             }
-            Order::Pin(cores) => {
+            Message::Pin(cores) => {
                 _ = corelog_tuning::pin_thread(&cores);
                 continue;
             }

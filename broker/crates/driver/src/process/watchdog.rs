@@ -14,7 +14,7 @@ use super::periodic_thread::PeriodicThread;
 const TICK: Duration = Duration::from_millis(500);
 
 /// A tick later than this means that the watchdog thread itself was delayed.
-const TICK_GAP: Duration = Duration::from_secs(2);
+const TICK_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// The last heartbeats of the shards.
 #[derive(Debug)]
@@ -36,17 +36,17 @@ impl Watch {
     }
 
     /// The time since the last tick, if the watchdog itself was delayed.
-    fn gap_until(&self, now: Instant) -> Option<Duration> {
-        Some(now - self.last_tick).filter(|gap| *gap > TICK_GAP)
+    fn pause_until(&self, now: Instant) -> Option<Duration> {
+        Some(now - self.last_tick).filter(|pause| *pause > TICK_INTERVAL_MAX)
     }
 
     /// Compares the heartbeat counters. Returns the first shard whose counter has not changed for `patience`.
     fn tick(&mut self, now: Instant, beats: impl Iterator<Item = u64>) -> Option<usize> {
-        let gap = self.gap_until(now).is_some();
+        let pause = self.pause_until(now).is_some();
         self.last_tick = now;
         let mut stuck = None;
         for (shard, (seen, beat)) in self.shards.iter_mut().zip(beats).enumerate() {
-            if gap || beat != seen.beat {
+            if pause || beat != seen.beat {
                 *seen = LastHeartbeat { beat, at: now };
             } else if now - seen.at >= self.patience && stuck.is_none() {
                 stuck = Some(shard);
@@ -61,11 +61,11 @@ pub fn start(beats: Vec<Arc<AtomicU64>>, patience: Duration) -> std::io::Result<
     let mut watch = Watch::new(beats.len(), patience, Instant::now());
     PeriodicThread::start("corelog-watchdog", TICK, move || {
         let now = Instant::now();
-        if let Some(gap) = watch.gap_until(now) {
+        if let Some(pause) = watch.pause_until(now) {
             // Log from a separate thread, for the same reason as below.
             let _ = std::thread::Builder::new().spawn(move || {
                 tracing::warn!(
-                    seconds = gap.as_secs(),
+                    seconds = pause.as_secs(),
                     "this process stood still: it was stopped, or its host was suspended, swapping or overloaded"
                 );
             });
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn gap_between_watchdog_ticks_resets_all_deadlines() {
+    fn pause_between_watchdog_ticks_resets_all_deadlines() {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let mut watch = Watch::new(1, Duration::from_secs(3), start);

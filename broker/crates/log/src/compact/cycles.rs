@@ -48,7 +48,7 @@ impl CyclePlanner<'_> {
     pub fn next_compaction_offsets(&self, partitions: &Partitions) -> Vec<CompactionOffset> {
         let Tail { housekeeping, transactions, .. } = self.tail;
         let mut ids: BTreeSet<_> = self.compactor.partitions.keys().copied().collect();
-        // A partition that is no longer compacted keeps its compaction offset. Without it, reads would mistake the gaps
+        // A partition that is no longer compacted keeps its compaction offset. Without it, reads would mistake the holes
         // in its offsets for corruption.
         ids.extend(
             housekeeping
@@ -121,12 +121,12 @@ impl CyclePlanner<'_> {
 
         // A purge does not check `min.compaction.lag.ms`. If that lag is set, limit the purge to the records that the
         // last scan covered, which are known to be old enough.
-        let findings = progress.findings();
-        let purge_end = if policy.lag_ms_min == 0 { stable_end } else { findings.end };
+        let scan_result = progress.scan_result();
+        let purge_end = if policy.lag_ms_min == 0 { stable_end } else { scan_result.end };
 
         match compaction_offset.tombstones {
-            Tombstones::None if findings.has_tombstones && is_new_period => {
-                self.begin_purge(compaction_offset, findings.end);
+            Tombstones::None if scan_result.has_tombstones && is_new_period => {
+                self.begin_purge(compaction_offset, scan_result.end);
                 begins_cycle = true;
             }
             Tombstones::Purging { end, cycle } if self.purged_everywhere(progress) >= cycle => {

@@ -116,7 +116,7 @@ impl Compactor {
 
     /// Returns the offsets that the cleaner should remove from a partition, or `None` if there are none.
     pub fn superseded(&self, partition: PartitionId) -> Option<&RoaringTreemap> {
-        let offsets = &self.partitions.get(&partition)?.findings().superseded;
+        let offsets = &self.partitions.get(&partition)?.scan_result().superseded;
         (!offsets.is_empty()).then_some(offsets)
     }
 
@@ -226,7 +226,7 @@ impl Compactor {
             progress.advance_purged_cycle();
 
             let is_strict = progress.is_strict(compaction_offset);
-            for (lsn, bytes) in &progress.findings().superseded_bytes {
+            for (lsn, bytes) in &progress.scan_result().superseded_bytes {
                 let sum = self.by_segment.entry(*lsn).or_default();
                 *sum = sum.plus(&Superseded { bytes: *bytes, is_strict });
             }
@@ -238,12 +238,12 @@ impl Compactor {
     fn gather_strict_rewrites(&mut self, image: &HousekeepingImage, due_cycle: Option<u64>) {
         // Do not advance `gathered_cycle` while scan results are waiting for their rewrite. Otherwise the rewrite would
         // have to wait for each new cycle's scan as well, and might never start.
-        let are_findings_waiting =
+        let is_result_waiting =
             self.compaction_offsets(image).any(|(compaction_offset, progress)| {
                 progress.is_purging(compaction_offset)
                     && progress.scanned_cycle() <= self.gathered_cycle
             });
-        if !are_findings_waiting {
+        if !is_result_waiting {
             self.gathered_cycle = image.checkpoint_end;
         }
 

@@ -7,7 +7,7 @@
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
-use super::scan::{Findings, Scan, Scanned};
+use super::scan::{Scan, ScanResult, Scanned};
 use crate::format::housekeeping::CompactionOffset;
 use crate::state::partitions::Partition;
 use crate::step::{Compaction, LogConfig, Thinning};
@@ -28,7 +28,7 @@ pub struct Progress {
     /// The latest compaction cycle whose superseded records have all been removed from this disk.
     purged_cycle: u64,
     /// The result of the last scan, minus the records removed since.
-    findings: Findings,
+    scan_result: ScanResult,
     /// Earliest time for the next cycle, unless `max.compaction.lag.ms` forces one.
     cooldown_end: Monotonic,
     /// Earliest time to retry after a failed scan.
@@ -42,7 +42,7 @@ impl Progress {
             removed_jobs: 0,
             scanned_cycle: 0,
             purged_cycle: 0,
-            findings: Findings::default(),
+            scan_result: ScanResult::default(),
             cooldown_end: Monotonic(0),
             retry_at: Monotonic(0),
         }
@@ -64,12 +64,12 @@ impl Progress {
         self.purged_cycle
     }
 
-    pub fn findings(&self) -> &Findings {
-        &self.findings
+    pub fn scan_result(&self) -> &ScanResult {
+        &self.scan_result
     }
 
     pub fn superseded_bytes(&self) -> u64 {
-        self.findings.superseded_bytes.values().sum()
+        self.scan_result.superseded_bytes.values().sum()
     }
 
     pub fn on_jobs_removed(&mut self, records: u64) {
@@ -102,14 +102,14 @@ impl Progress {
     /// Stores the results of a finished scan. `log_first` is the log's first LSN.
     pub fn on_scanned(&mut self, scan: Scan, config: &LogConfig, log_first: Lsn, now: Monotonic) {
         let cooldown = config.ticks(COOLDOWN_TICKS);
-        let Some(Scanned { cycle, began_at, mut findings }) = scan.finish() else {
+        let Some(Scanned { cycle, began_at, mut scan_result }) = scan.finish() else {
             self.retry_at = now + cooldown;
             return;
         };
 
         // The cleaner may have dropped segments during the scan.
-        findings.superseded_bytes.retain(|lsn, _| *lsn >= log_first);
-        self.findings = findings;
+        scan_result.superseded_bytes.retain(|lsn, _| *lsn >= log_first);
+        self.scan_result = scan_result;
         self.scanned_cycle = cycle;
 
         // Wait at least as long as the scan took, so that even a large partition is being scanned at most half of the
@@ -121,15 +121,15 @@ impl Progress {
     /// Called when the segment has been dropped, or rewritten without its superseded records.
     pub fn on_cleaned(&mut self, partition: PartitionId, sealed: &SealedSegment) {
         let lsns = sealed.first_lsn..sealed.end_lsn;
-        self.findings.superseded_bytes.retain(|lsn, _| !lsns.contains(lsn));
+        self.scan_result.superseded_bytes.retain(|lsn, _| !lsns.contains(lsn));
         if let Some(part) = sealed.find(partition) {
-            self.findings.superseded.remove_range(part.first..part.next);
+            self.scan_result.superseded.remove_range(part.first..part.next);
         }
     }
 
     /// Marks the scanned cycle as purged if none of its superseded records remain.
     pub fn advance_purged_cycle(&mut self) {
-        if self.findings.superseded_bytes.is_empty() {
+        if self.scan_result.superseded_bytes.is_empty() {
             self.purged_cycle = self.scanned_cycle;
         }
     }
@@ -138,7 +138,7 @@ impl Progress {
     /// that the last scan covered and that are still on disk. Their size is estimated from that scan's average record
     /// size.
     pub fn are_removed_jobs_worth_a_cycle(&self, now: Monotonic) -> bool {
-        let Findings { clean_bytes, record_count, record_bytes, .. } = self.findings;
+        let ScanResult { clean_bytes, record_count, record_bytes, .. } = self.scan_result;
         let removed_bytes =
             self.removed_jobs.saturating_mul(record_bytes.div_ceil(record_count.max(1)));
         self.removed_jobs > 0
@@ -160,7 +160,7 @@ impl Progress {
             since_cycle_ms.end.div_euclid(period_ms) > since_cycle_ms.start.div_euclid(period_ms);
 
         let superseded = self.superseded_bytes();
-        let scanned = self.findings.clean_bytes + superseded;
+        let scanned = self.scan_result.clean_bytes + superseded;
         is_new_period
             && superseded > 0
             && 1_000 * superseded >= u64::from(policy.dirty_permille_min) * scanned
@@ -178,7 +178,7 @@ impl Progress {
     ) -> bool {
         let since_last_ms = u64::try_from(since_last_ms).unwrap_or(0);
         let Compaction { lag_ms_min, lag_ms_max, dirty_permille_min, .. } = policy;
-        let has_new = stable_end > self.findings.end;
+        let has_new = stable_end > self.scan_result.end;
 
         // The other half of the time is left for the scan and the rewrites.
         let is_overdue =
@@ -188,10 +188,10 @@ impl Progress {
         }
 
         // If retention has removed everything that was scanned, the whole partition is new.
-        let scanned_bytes = self.findings.clean_bytes + self.superseded_bytes();
+        let scanned_bytes = self.scan_result.clean_bytes + self.superseded_bytes();
         let new_bytes = partition.bytes.saturating_sub(scanned_bytes);
         let is_dirty = 1_000 * new_bytes >= u64::from(dirty_permille_min) * partition.bytes
-            || partition.log_start.0 >= self.findings.end;
+            || partition.log_start.0 >= self.scan_result.end;
         // Cycles are also at least a quarter of `min.compaction.lag.ms` apart, so that more records have become old
         // enough to compact.
         let has_cooled_down = now >= self.cooldown_end && since_last_ms >= lag_ms_min / 4;

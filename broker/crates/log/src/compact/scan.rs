@@ -49,7 +49,7 @@ const KEYS_PER_STEP: usize = 2_048;
 pub struct Scan {
     compaction_offset: CompactionOffset,
     state: ScanState,
-    findings: Findings,
+    scan_result: ScanResult,
     pace: Pace,
     began_at: Monotonic,
     /// Whether the kind of the partition's policy has changed since the scan began, which invalidates the scan.
@@ -96,12 +96,12 @@ enum ScanState {
 pub struct Scanned {
     pub cycle: u64,
     pub began_at: Monotonic,
-    pub findings: Findings,
+    pub scan_result: ScanResult,
 }
 
 /// The result of a scan.
 #[derive(Debug, Default)]
-pub struct Findings {
+pub struct ScanResult {
     /// Offset after the last record that the scan covers.
     pub end: u64,
     /// Offsets of the records to remove.
@@ -117,7 +117,7 @@ pub struct Findings {
     pub record_bytes: u64,
 }
 
-impl Findings {
+impl ScanResult {
     fn remove_batch(&mut self, header: &EntryHeader, segment: Lsn) {
         if self.superseded.insert_range(header.base_offset.0..header.next_offset().0) > 0 {
             let bytes = header.entry_bytes() as u64;
@@ -141,12 +141,12 @@ impl Scan {
             Thinning::AbortedRecords => Goal::AbortedRecords(None),
             Thinning::FinishedJobs => Goal::ListOfJobs { removed: OffsetSet::default(), end: None },
         };
-        let findings = Findings { end: compaction_offset.end, ..Findings::default() };
+        let scan_result = ScanResult { end: compaction_offset.end, ..ScanResult::default() };
 
         Self {
             compaction_offset,
             state: ScanState::Ready,
-            findings,
+            scan_result,
             pace: Pace::default(),
             began_at,
             is_void: false,
@@ -193,7 +193,7 @@ impl Scan {
         Some(Scanned {
             cycle: self.compaction_offset.cycle,
             began_at: self.began_at,
-            findings: self.findings,
+            scan_result: self.scan_result,
         })
     }
 
@@ -243,13 +243,14 @@ impl Scan {
             // The ranges are sorted in reverse, so the last one is the next to read. The offsets between them are
             // skipped.
             while ranges.pop_if(|range| range.end <= self.next).is_some() {}
-            self.next =
-                self.next.max(ranges.last().map_or(Offset(self.findings.end), |range| range.start));
+            self.next = self
+                .next
+                .max(ranges.last().map_or(Offset(self.scan_result.end), |range| range.start));
         }
 
         let end = match &mut self.goal {
             Goal::ListOfJobs { end, .. } => end.get_or_insert(bounds.high_watermark).0,
-            _ => self.findings.end,
+            _ => self.scan_result.end,
         };
         if self.next.0 >= end {
             self.end_pass();
@@ -329,9 +330,9 @@ impl Scan {
         let is_young =
             matches!(self.goal, Goal::SupersededKeys) && time > self.compaction_offset.time_max;
         if is_young && !is_purged {
-            self.findings.end = self.findings.end.min(base);
+            self.scan_result.end = self.scan_result.end.min(base);
         }
-        if base >= self.findings.end {
+        if base >= self.scan_result.end {
             return None;
         }
 
@@ -342,7 +343,7 @@ impl Scan {
             .map_or(header.lsn, |first_lsn| first_lsn.min(header.lsn));
         // Only the first pass counts the bytes: later passes read the same batches.
         if self.keys.is_first_pass() {
-            self.findings.clean_bytes += header.entry_bytes() as u64;
+            self.scan_result.clean_bytes += header.entry_bytes() as u64;
         }
 
         // The lane knows every aborted range below a committed compaction offset. This holds even on a follower that
@@ -360,7 +361,7 @@ impl Scan {
         // An aborted batch is removed as a whole. An empty one has nothing left to remove: the cleaner keeps the last
         // batch below a compaction offset even if it has no records.
         if is_aborted && BatchHeader::decode(body).is_ok_and(|batch| batch.record_count > 0) {
-            self.findings.remove_batch(header, segment);
+            self.scan_result.remove_batch(header, segment);
             return None;
         }
 
@@ -390,7 +391,7 @@ impl Scan {
 
     /// Processes records of the unfinished batch until this step has done enough `work`.
     fn take_records(&mut self, cx: &ReadContext<'_, '_>, work: &mut u64) {
-        let Self { unfinished: Some(batch), keys, findings, .. } = self else { return };
+        let Self { unfinished: Some(batch), keys, scan_result, .. } = self else { return };
         if let Some(offloaded) = &mut batch.offloaded {
             let Some(digest) = offloaded.take() else { return };
             batch.digest = digest;
@@ -413,8 +414,8 @@ impl Scan {
 
             let superseded = match (&self.goal, record.key) {
                 (Goal::RemovedJobs(removed), _) => {
-                    findings.record_count += 1;
-                    findings.record_bytes += u64::from(version.bytes);
+                    scan_result.record_count += 1;
+                    scan_result.record_bytes += u64::from(version.bytes);
                     removed.contains(Offset(version.offset)).then_some(version)
                 }
                 (_, Some(key)) => keys.insert(key, version, cx.common.config.key_table_bytes),
@@ -422,7 +423,7 @@ impl Scan {
                 (_, None) => None,
             };
             if let Some(superseded) = superseded {
-                findings.remove(superseded);
+                scan_result.remove(superseded);
             }
         }
     }
@@ -438,13 +439,13 @@ impl Scan {
         };
         // A marker that cannot be removed yet counts as a tombstone. In a topic with keys, this makes the leader begin
         // a purge, and later move `tombstone_end` past the marker.
-        self.findings.has_tombstones |= !is_due;
+        self.scan_result.has_tombstones |= !is_due;
         // Keep the marker in two cases. If it is the last batch below the compaction offset, the cleaner would empty it
         // instead of dropping it, and some clients cannot read an empty marker. If its aborted range is still listed,
         // clients need the marker to find the end of that range.
         let is_last = header.next_offset().0 >= self.compaction_offset.end;
         if !is_last && is_due && !is_listed {
-            self.findings.remove_batch(header, segment);
+            self.scan_result.remove_batch(header, segment);
         }
     }
 
@@ -464,9 +465,9 @@ impl Scan {
                 && version.offset < self.compaction_offset.tombstone_end
                 && !version.has_older
             {
-                self.findings.remove(version);
+                self.scan_result.remove(version);
             } else {
-                self.findings.has_tombstones |= version.is_tombstone;
+                self.scan_result.has_tombstones |= version.is_tombstone;
             }
         }
         if !self.keys.is_empty() {

@@ -24,10 +24,10 @@ const PARTITION_BYTES: usize = 52;
 const SKIP_BYTES: usize = 16;
 /// A sentinel partition id. In the items that follow the main encoding, it marks the list of skipped object numbers.
 const SKIPPED_MARK: PartitionId = PartitionId(u32::MAX);
-/// Another sentinel partition id, which marks each element of `TierImage::gaps`.
-const GAP_MARK: PartitionId = PartitionId(u32::MAX - 1);
-const GAP_BYTES: usize = 24;
-const GAPS_MAX: usize = 4_096;
+/// Another sentinel partition id, which marks each element of `TierImage::holes`.
+const HOLE_MARK: PartitionId = PartitionId(u32::MAX - 1);
+const HOLE_BYTES: usize = 24;
+const HOLES_MAX: usize = 4_096;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TierImage {
@@ -49,7 +49,7 @@ pub struct TierImage {
     /// Offset ranges that are missing from the remote log because the cleaner removed them before they were uploaded.
     /// Each range falls between two packs, so a repair would otherwise mistake it for a lost pack. Maps the partition
     /// and first offset to the end offset.
-    pub gaps: BTreeMap<(PartitionId, Offset), Offset>,
+    pub holes: BTreeMap<(PartitionId, Offset), Offset>,
 }
 
 /// The state of the lane's current backup.
@@ -112,7 +112,7 @@ fields!(TierImage {
     history_bytes,
     partitions(read_partitions, write_partitions),
     skipped(read_later, write_later),
-    gaps(read_later, write_later)
+    holes(read_later, write_later)
 } if |image| image.uploaded_end.0 <= POSITION_MAX && image.number() < POSITION_MAX);
 
 type ByPartition = BTreeMap<PartitionId, TierPartition>;
@@ -153,15 +153,15 @@ impl TierImage {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
 
-    pub fn add_gap(&mut self, partition: PartitionId, offsets: Range<Offset>) {
-        if !offsets.is_empty() && self.gaps.len() < GAPS_MAX {
-            self.gaps.insert((partition, offsets.start), offsets.end);
+    pub fn add_hole(&mut self, partition: PartitionId, offsets: Range<Offset>) {
+        if !offsets.is_empty() && self.holes.len() < HOLES_MAX {
+            self.holes.insert((partition, offsets.start), offsets.end);
         }
     }
 
-    pub fn gaps_of(&self, partition: PartitionId) -> Vec<Range<Offset>> {
-        let gaps = self.gaps.range((partition, Offset(0))..(partition, Offset(u64::MAX)));
-        gaps.map(|((_, first), next)| *first..*next).collect()
+    pub fn holes_of(&self, partition: PartitionId) -> Vec<Range<Offset>> {
+        let holes = self.holes.range((partition, Offset(0))..(partition, Offset(u64::MAX)));
+        holes.map(|((_, first), next)| *first..*next).collect()
     }
 
     pub fn begin_renewal(&mut self, renewal: Renewal) {
@@ -175,7 +175,7 @@ impl TierImage {
         FIXED_BYTES
             + PARTITION_BYTES * self.partitions.len()
             + SKIP_BYTES * self.skipped.0.len()
-            + GAP_BYTES * self.gaps.len()
+            + HOLE_BYTES * self.holes.len()
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -190,8 +190,8 @@ impl TierImage {
             writer.put(&SKIPPED_MARK);
             writer.put(&self.skipped.0);
         }
-        for (start, next) in &self.gaps {
-            writer.put(&GAP_MARK);
+        for (start, next) in &self.holes {
+            writer.put(&HOLE_MARK);
             writer.put(&(*start, *next));
         }
         writer.finish()
@@ -204,7 +204,7 @@ impl TierImage {
         // partition's `evicted_times`. The two sentinel ids mark the other kinds of item.
         while !reader.is_at_end() {
             match reader.get()? {
-                GAP_MARK => _ = image.gaps.insert(reader.get()?, reader.get()?),
+                HOLE_MARK => _ = image.holes.insert(reader.get()?, reader.get()?),
                 SKIPPED_MARK => image.skipped.0 = reader.get()?,
                 id => {
                     image.partitions.get_mut(&id).ok_or(DecodeError)?.evicted_times =

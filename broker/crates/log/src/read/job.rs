@@ -16,7 +16,7 @@ use super::locate::{
     page_for,
 };
 use super::page_cache::blocks_of;
-use super::partition::{Finding, Question};
+use super::partition::{Question, Verdict};
 use super::{
     IndexSearch, Job, PIECE_BYTES, READ_ENDS_MAX, ReadContext, ReadEnd, ReadOutcome, Reads, Target,
     release_all,
@@ -262,7 +262,7 @@ impl Reads {
                         let bytes = pieces.iter().map(|piece| piece.len).sum();
                         self.finish_partition(cx, at, Read::Ready { bytes });
                     }
-                    Progress::Ended(end) => return self.on_finding(cx, at, end),
+                    Progress::Ended(end) => return self.on_verdict(cx, at, end),
                 }
                 None
             }
@@ -382,11 +382,11 @@ impl Reads {
     }
 
     /// Called when a single-partition read ends with a search result or at unreadable offsets.
-    fn on_finding(
+    fn on_verdict(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
         at: usize,
-        end: Finding,
+        end: Verdict,
     ) -> Option<ReadOutcome> {
         let Job { segment, target: Target::Partition(selection), .. } = &self.jobs[at] else {
             unreachable!("only a read of a partition looks for records");
@@ -396,17 +396,17 @@ impl Reads {
         let sequence = segment.sequence;
 
         match end {
-            Finding::Corrupt { to } => {
+            Verdict::Corrupt { to } => {
                 let to = to.map_or(end_offset, |to| to.min(end_offset));
                 self.finish_partition(cx, at, Read::Corrupt { from, to });
                 return Some(ReadOutcome::Damage { sequence });
             }
-            Finding::MarkedLost { to } => {
+            Verdict::MarkedLost { to } => {
                 let to = to.min(end_offset);
                 self.finish_partition(cx, at, Read::MarkedLost { from, to });
             }
             // A read stays within one segment, so the search restarts in the next segment that may contain the answer.
-            Finding::NotHere => {
+            Verdict::NotHere => {
                 let Question::Time { time, from: lsn } = selection.question() else {
                     unreachable!("only a search goes on")
                 };
@@ -434,14 +434,14 @@ impl Reads {
                     None => self.finish_lookup(cx, at, Lookup::Found(None)),
                 }
             }
-            Finding::Time { offset, lsn, append_time } => {
+            Verdict::Time { offset, lsn, append_time } => {
                 let steps = &cx.tail.housekeeping.clock_steps;
                 let append_time = Some(corrected_time(steps, lsn, append_time, cx.io.now.wall.0));
                 self.finish_lookup(cx, at, Lookup::Found(Some(Located { offset, append_time })));
             }
             // The entry at this offset is missing, and may be the answer. The search returns the
             // offset without a time, so that the consumer skips no record.
-            Finding::TimeUnknown(offset) => {
+            Verdict::TimeUnknown(offset) => {
                 self.finish_lookup(
                     cx,
                     at,

@@ -2,7 +2,7 @@
 //!
 //! The cursor (`cursor.rs`) scans the entries of all partitions in a segment, and passes each header to a
 //! [`PartitionSelection`]. A consumer read takes batches until it has enough. A lookup takes none and ends with a
-//! [`Finding`], as does a read that hits damage.
+//! [`Verdict`], as does a read that hits damage.
 
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
@@ -23,7 +23,7 @@ pub enum Question {
 
 /// The result of a read that returns no batches: either damage at the requested offset or the outcome of a lookup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Finding {
+pub enum Verdict {
     /// The offsets from the requested one up to `to` are unreadable. `None` means up to the partition's end in this
     /// segment.
     Corrupt { to: Option<Offset> },
@@ -96,9 +96,9 @@ impl PartitionSelection {
 }
 
 impl Selection for PartitionSelection {
-    type End = Finding;
+    type End = Verdict;
 
-    fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Finding> {
+    fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Verdict> {
         let is_wanted = header.kind == EntryKind::Batch
             && header.partition == self.partition
             && header.next_offset() > self.wanted;
@@ -112,7 +112,7 @@ impl Selection for PartitionSelection {
         match self.question {
             Question::Time { time, from } if header.append_time >= time && header.lsn >= from => {
                 let EntryHeader { lsn, append_time, .. } = *header;
-                Choice::End(Finding::Time {
+                Choice::End(Verdict::Time {
                     offset: header.base_offset.max(self.wanted),
                     lsn,
                     append_time,
@@ -127,7 +127,7 @@ impl Selection for PartitionSelection {
             Question::Records { compacted_end, .. }
                 if header.base_offset > self.wanted.max(compacted_end) =>
             {
-                Choice::End(Finding::Corrupt { to: Some(header.base_offset) })
+                Choice::End(Verdict::Corrupt { to: Some(header.base_offset) })
             }
             Question::Records { bytes_max, .. } => {
                 // Always take the first batch, regardless of its size. Otherwise a consumer would never get past a
@@ -143,29 +143,29 @@ impl Selection for PartitionSelection {
         self.wanted = header.next_offset();
     }
 
-    fn on_corrupt(&self, header: &EntryHeader) -> Finding {
-        Finding::Corrupt { to: Some(header.next_offset()) }
+    fn on_corrupt(&self, header: &EntryHeader) -> Verdict {
+        Verdict::Corrupt { to: Some(header.next_offset()) }
     }
 
-    fn on_marked_lost(&self, header: &EntryHeader) -> Option<Finding> {
-        Some(Finding::MarkedLost { to: header.next_offset() })
+    fn on_marked_lost(&self, header: &EntryHeader) -> Option<Verdict> {
+        Some(Verdict::MarkedLost { to: header.next_offset() })
     }
 
-    /// The missing entries may belong to other partitions, so the read continues. But a later gap in the offsets can no
+    /// The missing entries may belong to other partitions, so the read continues. But a later hole in the offsets can no
     /// longer be attributed to compaction.
-    fn on_missing(&mut self, _next: Lsn, _found: Lsn) -> Option<Finding> {
+    fn on_missing(&mut self, _next: Lsn, _found: Lsn) -> Option<Verdict> {
         if let Question::Records { compacted_end, .. } = &mut self.question {
             *compacted_end = Offset(0);
         }
         None
     }
 
-    fn on_end(&self, _next: Lsn) -> Finding {
+    fn on_end(&self, _next: Lsn) -> Verdict {
         match self.question {
             // The segment should have had the wanted offset.
-            Question::Records { .. } => Finding::Corrupt { to: None },
-            Question::Time { .. } if self.wanted >= self.end => Finding::NotHere,
-            Question::Time { .. } => Finding::TimeUnknown(self.wanted),
+            Question::Records { .. } => Verdict::Corrupt { to: None },
+            Question::Time { .. } if self.wanted >= self.end => Verdict::NotHere,
+            Question::Time { .. } => Verdict::TimeUnknown(self.wanted),
         }
     }
 

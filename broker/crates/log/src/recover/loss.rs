@@ -77,7 +77,7 @@ impl Recovery {
             let outdated = if is_replicated {
                 self.outdated_segment_of_replica()
             } else {
-                self.outdated_segment_of_only_copy()
+                self.outdated_segment_of_only_replica()
             };
             let sequence = outdated.map(|at| self.segments[at].sequence);
             self.lost_file =
@@ -109,7 +109,7 @@ impl Recovery {
         self.decision.entries_corrupt = self.decision.entries_corrupt.max(1);
     }
 
-    /// Detects segment files that were replaced by an older copy in a way that leaves no gap in the LSNs. There are two
+    /// Detects segment files that were replaced by an older copy in a way that leaves no hole in the LSNs. There are two
     /// cases: a copy of the oldest segment from before its first write group, and a copy of any segment from before a
     /// rewrite. A replica cannot keep any part of such a log.
     fn loss_from_the_start(&self) -> Option<LostFile> {
@@ -150,7 +150,7 @@ impl Recovery {
     /// Finds a stale copy of a segment in a single-replica lane: a segment whose last durable write groups are entirely
     /// absent. Write groups that are present but damaged count as corruption instead, which loses only their own
     /// entries.
-    fn outdated_segment_of_only_copy(&self) -> Option<usize> {
+    fn outdated_segment_of_only_replica(&self) -> Option<usize> {
         let durable_end = self.decision.durable_end;
         let lost_end = self.manifest.lost_end;
         let mut last: Option<(usize, Lsn)> = None;

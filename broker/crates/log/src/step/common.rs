@@ -47,7 +47,7 @@ pub enum Purpose {
 }
 
 /// A disk request in flight.
-struct Ordered {
+struct InFlight {
     op: OpId,
     purpose: Purpose,
     /// The file that the request opens or creates, if any.
@@ -66,7 +66,7 @@ pub struct Common {
     /// The client on whose behalf the current call reads.
     pub requester: super::Requester,
     /// Disk requests in flight. There are few, so a list is enough.
-    requests: Vec<Ordered>,
+    requests: Vec<InFlight>,
     /// The log's open files. They are tracked here, based on the disk requests, so that shutdown can also close the
     /// files of a task that it has interrupted.
     open_files: BTreeSet<FileId>,
@@ -106,15 +106,15 @@ impl Common {
         };
 
         let op = io.disk(self.config.owner, request);
-        self.requests.push(Ordered { op, purpose, opens });
+        self.requests.push(InFlight { op, purpose, opens });
     }
 
     /// Called when a request completes. Returns why it was issued.
     pub fn on_request_done(&mut self, op: OpId, done: &DiskDone) -> Purpose {
-        let Some(at) = self.requests.iter().position(|ordered| ordered.op == op) else {
+        let Some(at) = self.requests.iter().position(|in_flight| in_flight.op == op) else {
             unreachable!("{op:?} is not a request of this log");
         };
-        let Ordered { purpose, opens, .. } = self.requests.swap_remove(at);
+        let InFlight { purpose, opens, .. } = self.requests.swap_remove(at);
         if !matches!(done, DiskDone::Failed(_)) {
             self.open_files.extend(opens);
         }
@@ -138,20 +138,20 @@ impl Common {
     }
 
     pub fn has_request(&self, purpose: Purpose) -> bool {
-        self.requests.iter().any(|ordered| ordered.purpose == purpose)
+        self.requests.iter().any(|in_flight| in_flight.purpose == purpose)
     }
 
     /// Purposes of the requests in flight.
     pub fn purposes(&self) -> impl Iterator<Item = Purpose> {
-        self.requests.iter().map(|ordered| ordered.purpose)
+        self.requests.iter().map(|in_flight| in_flight.purpose)
     }
 
     /// An in-flight request that a segment roll has to wait for.
     pub fn preparation(&self) -> Option<OpId> {
         let mut requests = self.requests.iter();
         requests
-            .find(|ordered| matches!(ordered.purpose, Purpose::Prepare | Purpose::ZeroFill))
-            .map(|ordered| ordered.op)
+            .find(|in_flight| matches!(in_flight.purpose, Purpose::Prepare | Purpose::ZeroFill))
+            .map(|in_flight| in_flight.op)
     }
 
     /// Records the first failure, and reports it.

@@ -43,7 +43,7 @@ pub fn plan(
             local_start: listed.local_start,
             remote_log_end: listed.remote_log_end,
             compacted_end,
-            gaps: image.gaps_of(partition.id),
+            holes: image.holes_of(partition.id),
             aborted: log
                 .tail
                 .transactions

@@ -435,12 +435,12 @@ impl Scan {
         // Compaction may have removed the offsets just before this batch. If the open pack has nothing from this
         // partition yet, those offsets fall between two packs, and a repair would mistake them for a lost pack. To
         // prevent that, record them in the tiering state.
-        let follows_gap = destination == Destination::RemoteLog
+        let follows_hole = destination == Destination::RemoteLog
             && header.base_offset > remote_log_end
             && header.base_offset.0 <= cx.tail.housekeeping.compacted_end(partition);
         let may_repair = cx.common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
-        if follows_gap && may_repair && self.remote_log.open.end_of(partition).is_none() {
-            self.image.add_gap(partition, remote_log_end..header.base_offset);
+        if follows_hole && may_repair && self.remote_log.open.end_of(partition).is_none() {
+            self.image.add_hole(partition, remote_log_end..header.base_offset);
         }
 
         self.packs(destination).open.push(header, entry);

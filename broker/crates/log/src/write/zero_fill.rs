@@ -48,8 +48,9 @@ impl ZeroFill {
         // Leave space for the next small write group before the fill, so that this write group does not have to wait
         // for the fill. The distance also protects recovery: a power failure may tear a sector of the fill, and a torn
         // sector right after the last write group would look like a lost write group.
-        let gap_bytes = blocks((open_bytes + common.config.fill_write_group_bytes_max + 1) as u64);
-        let position = self.end.max(active.position + gap_bytes);
+        let margin_bytes =
+            blocks((open_bytes + common.config.fill_write_group_bytes_max + 1) as u64);
+        let position = self.end.max(active.position + margin_bytes);
         // No fill is due while one is in flight, or while the zeros reach far enough ahead or to
         // the end of the file.
         if self.is_in_flight()

@@ -75,7 +75,7 @@ pub struct Needed {
     pub compacted_end: Offset,
     /// Offset ranges that fall between two packs because the cleaner removed their batches before the upload, in
     /// ascending order.
-    pub gaps: Vec<Range<Offset>>,
+    pub holes: Vec<Range<Offset>>,
     /// The lane's aborted ranges. Includes every range whose marker is at or above `aborted_from`.
     pub aborted: Vec<AbortedRange>,
     pub aborted_from: Offset,

@@ -27,10 +27,10 @@ const PARTITIONS_AT_ONCE: usize = 32;
 pub struct Outcomes {
     /// For each producer, the batches waiting for its next marker, and their packs.
     open: BTreeMap<ProducerId, Vec<(Offset, ObjectId)>>,
-    /// The end offset of the last batch seen. `gap_end` is the end of the most recent range of offsets that the cleaner
+    /// The end offset of the last batch seen. `hole_end` is the end of the most recent range of offsets that the cleaner
     /// removed.
     next: Offset,
-    gap_end: Offset,
+    hole_end: Offset,
     aborted: Vec<AbortedRange>,
     undecided: Vec<(ProducerId, Offset)>,
 }
@@ -131,10 +131,10 @@ impl Scan<'_> {
             return Ok(());
         }
 
-        // A gap that the lane has recorded hides no abort marker of an open batch. The batches before the gap were
+        // A hole that the lane has recorded hides no abort marker of an open batch. The batches before the hole were
         // already in the remote log, so the cleaner kept their abort markers.
-        if self.needed.gaps.contains(&(self.outcomes.next..piece.extent.first)) {
-            self.outcomes.pass_gap(piece.extent.first);
+        if self.needed.holes.contains(&(self.outcomes.next..piece.extent.first)) {
+            self.outcomes.pass_hole(piece.extent.first);
         }
         match self.read(piece).await? {
             Ok(bytes) => {
@@ -190,7 +190,7 @@ impl Outcomes {
             // removes the aborted batches first, so the marker's batches cannot be in this pack, but an older pack may
             // still have them. So the outcome of the open batches from other packs is unknown.
             self.give_up(|other| other != pack);
-            self.gap_end = offset;
+            self.hole_end = offset;
         }
         self.next = entry.header.next_offset();
 
@@ -211,10 +211,10 @@ impl Outcomes {
 
     fn on_abort(&mut self, producer: ProducerId, last: Offset) {
         for (first, _) in self.open.remove(&producer).unwrap_or_default() {
-            if first >= self.gap_end {
+            if first >= self.hole_end {
                 return self.aborted.push(AbortedRange { producer, first, last });
             }
-            // This batch precedes a gap. It may belong to an earlier transaction whose commit marker compaction has
+            // This batch precedes a hole. It may belong to an earlier transaction whose commit marker compaction has
             // removed, so this abort does not necessarily apply to it.
             self.undecided.push((producer, first));
         }
@@ -238,18 +238,18 @@ impl Outcomes {
         unknown.map(|(_, offset)| *offset).collect()
     }
 
-    /// Advances to this offset across a gap. The caller knows that the gap contained no abort marker for any open
+    /// Advances to this offset across a hole. The caller knows that the hole contained no abort marker for any open
     /// batch.
-    fn pass_gap(&mut self, end: Offset) {
+    fn pass_hole(&mut self, end: Offset) {
         if end > self.next {
-            self.gap_end = end;
+            self.hole_end = end;
             self.next = end;
         }
     }
 
     /// Like [`Self::on_batch`], for a series of packs from which no abort marker is missing.
     pub fn on_batch_of_backup(&mut self, entry: &IntactEntry<'_>, pack: ObjectId) {
-        self.pass_gap(entry.header.base_offset);
+        self.pass_hole(entry.header.base_offset);
         self.on_batch(entry, pack, true);
     }
 

@@ -1,6 +1,6 @@
 //! Replaces placeholders with the real extents when a lost root or catalog has become readable again. This is cheaper
 //! than a search: no packs have to be downloaded, and the catalogs already record the transaction outcomes and
-//! compaction gaps.
+//! compaction holes.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -77,7 +77,7 @@ fn overlaps_placeholder(pieces: &[Piece], offsets: &Range<Offset>) -> bool {
         .any(|piece| piece.pack.is_placeholder())
 }
 
-/// Replaces these offsets with a piece or a gap. Returns false unless a single placeholder covers all of them.
+/// Replaces these offsets with a piece or a hole. Returns false unless a single placeholder covers all of them.
 fn replace(pieces: &mut Vec<Piece>, offsets: Range<Offset>, found: Option<Piece>) -> bool {
     let at = pieces.partition_point(|piece| piece.extent.next < offsets.end);
     let Some(&lost) = pieces.get(at) else { return false };

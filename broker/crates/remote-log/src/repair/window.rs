@@ -93,7 +93,7 @@ impl Window {
     }
 
     /// Adds placeholder pieces for the offsets in this range that follow the partition's last piece. Known compaction
-    /// gaps are skipped.
+    /// holes are skipped.
     pub fn add_unknown(
         &mut self,
         partition: PartitionId,
@@ -104,9 +104,9 @@ impl Window {
         let pieces = self.pieces.entry(partition).or_default();
         let mut start = pieces.last().map_or(offsets.start, |last| last.extent.next);
         let unknown = Piece::unknown(offsets.clone(), placeholder, needed.latest);
-        for gap in &needed.gaps {
-            pieces.extend(unknown.unreadable_part(start..gap.start.min(offsets.end)));
-            start = start.max(gap.end);
+        for hole in &needed.holes {
+            pieces.extend(unknown.unreadable_part(start..hole.start.min(offsets.end)));
+            start = start.max(hole.end);
         }
         pieces.extend(unknown.unreadable_part(start..offsets.end));
     }
@@ -182,7 +182,7 @@ impl Window {
                 if let Some(lost) = piece.unreadable_part(next..header.base_offset) {
                     self.insert(partition, lost);
                 }
-                // Start a new pack after lost offsets. If a pack's offsets had a gap, a later search would assume that
+                // Start a new pack after lost offsets. If a pack's offsets had a hole, a later search would assume that
                 // compaction had removed them.
                 if copy.end_of(partition).is_some_and(|end| end != header.base_offset) {
                     copies.push(std::mem::take(&mut copy));

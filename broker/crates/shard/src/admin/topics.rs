@@ -50,7 +50,7 @@ const NEIGHBOR_OUTSIDE_POOL: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "`beside` names a topic outside this pool: leave out `pool` or `beside`",
 );
-const FACTOR_ABOVE_COPIES: Refusal = Refusal::new(
+const FACTOR_ABOVE_REPLICAS: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the replication factor is above the cluster's number of copies: see `corelog cluster replicas`",
 );
@@ -264,7 +264,7 @@ fn check_new_values(
             && !cx.view.state().has_lone_broker()
             && new.listed_replicas_max() > copies
         {
-            return Err(FACTOR_ABOVE_COPIES);
+            return Err(FACTOR_ABOVE_REPLICAS);
         }
 
         let config = key.name();

@@ -19,7 +19,7 @@ use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::REDIAL_MS_MAX;
 use corelog_controller::Change;
-use corelog_controller::admission::{AdmissionWait, is_every_copy_at_hand};
+use corelog_controller::admission::{AdmissionWait, is_every_replica_available};
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::peer::{PeerClaim, PeerHello, PeerIdentity, PeerRelation};
 
@@ -152,7 +152,7 @@ impl ControllerHandler<'_> {
                     || empty.iter().any(|(waiting, _)| *waiting == other)
             };
             let accepts_loss = hello.claim == PeerClaim::EmptyAcceptingLoss
-                && is_every_copy_at_hand(state, id, answers);
+                && is_every_replica_available(state, id, answers);
             let change = Change::BrokerAdmit { id, incarnation, accepts_loss };
             self.on_change(cx, Caller::Broker, change);
         }

@@ -131,7 +131,7 @@ impl<M: StateMachine> Host<M> {
         self.replay = None;
         self.journal.start_at(replayed.end);
         self.bytes_since_snapshot = replayed.bytes;
-        if replayed.has_gaps {
+        if replayed.has_missing_range {
             // Write a snapshot now, so that the next replay starts after the lost records.
             self.snapshot = Snapshot::Due;
         }

@@ -34,7 +34,7 @@ pub struct Replayed {
     pub end: Offset,
     pub bytes: usize,
     /// Records were skipped because no replica can read them.
-    pub has_gaps: bool,
+    pub has_missing_range: bool,
 }
 
 impl Replay {
@@ -99,7 +99,7 @@ impl Replay {
                     ?offsets,
                     "records of the state are lost: applications may process records twice"
                 );
-                (self.so_far.end, self.so_far.has_gaps) = (offsets.end, true);
+                (self.so_far.end, self.so_far.has_missing_range) = (offsets.end, true);
             }
         }
     }

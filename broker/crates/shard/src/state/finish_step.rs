@@ -88,7 +88,7 @@ impl ShardState {
         self.intake.claims_mut().grant_freed_memory(cx, self.connections.sessions_mut());
         self.recorder.on_step_end(cx, &self.lanes, !self.intake.claims().is_empty());
         self.schedule_ticks(cx);
-        self.order_turn_and_wake(cx);
+        self.request_turn_and_wake(cx);
         self.lanes.rest();
         cx.work.end_step();
     }

@@ -85,7 +85,7 @@ impl ShardState {
     }
 
     /// Asks the driver for a turn if work can proceed now, and tells it the earliest deadline.
-    pub(super) fn order_turn_and_wake(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn request_turn_and_wake(&mut self, cx: &mut Cx<'_>) {
         let mut demand = Demand::None;
         let mut earliest = Monotonic::NEVER;
         each_waiter(
@@ -111,8 +111,8 @@ impl ShardState {
         }
 
         if demand != Demand::None || self.are_write_groups_due() {
-            self.timers.order_turn(cx);
+            self.timers.request_turn(cx);
         }
-        self.timers.order_wake(cx, earliest);
+        self.timers.request_wake(cx, earliest);
     }
 }

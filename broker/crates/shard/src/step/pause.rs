@@ -14,7 +14,7 @@ use crate::LaneIndex;
 /// Maximum length of a pause. If a write group takes longer than this, waiting for a slice adds little to its latency.
 const PAUSE_MAX: Nanos = Nanos::from_millis(1);
 /// The interval after a pause is this many times as long as the pause, so pauses take at most a third of the time.
-const GAP_FACTOR: u64 = 2;
+const COOLDOWN_FACTOR: u64 = 2;
 
 /// The entries that a pause waits for.
 #[derive(Debug)]
@@ -30,14 +30,14 @@ pub(crate) struct Pause {
     /// `None` between two pauses.
     awaited: Option<QuietWriteGroup>,
     began_at: Monotonic,
-    gap_until: Monotonic,
+    cooldown_until: Monotonic,
 }
 
 impl Pause {
     /// Starts a pause unless it is too soon after the last one. A running pause switches to waiting for the newer write
     /// group, but keeps its deadline.
     pub fn begin(&mut self, now: Monotonic, commit: QuietWriteGroup) {
-        if now < self.gap_until {
+        if now < self.cooldown_until {
             return;
         }
         if self.awaited.is_none() {
@@ -61,7 +61,7 @@ impl Pause {
         // Use the pause's actual length, so that an overrun also lengthens the interval until the next pause. Cap the
         // length, because without a backlog no timer is set, and the pause may be ended long after its deadline.
         let length = now.since(self.began_at).min(2 * PAUSE_MAX.0);
-        self.gap_until = now + Nanos(GAP_FACTOR * length);
+        self.cooldown_until = now + Nanos(COOLDOWN_FACTOR * length);
         self.awaited = None;
     }
 }

@@ -67,7 +67,7 @@ impl Timers {
 
     /// Reports the earliest of `deadline` and the ticks to the driver, if it is earlier than the one that the driver knows.
     #[inline]
-    pub fn order_wake(&mut self, cx: &mut Cx<'_>, deadline: Monotonic) {
+    pub fn request_wake(&mut self, cx: &mut Cx<'_>, deadline: Monotonic) {
         let at = self.ticks.into_iter().fold(deadline, Monotonic::min);
         if at < self.wake_at {
             self.wake_at = at;
@@ -81,7 +81,7 @@ impl Timers {
 
     /// Asks the driver for a turn, unless one is already pending.
     #[inline]
-    pub fn order_turn(&mut self, cx: &mut Cx<'_>) {
+    pub fn request_turn(&mut self, cx: &mut Cx<'_>) {
         if !self.is_turn_requested {
             self.is_turn_requested = true;
             cx.effects.push(Effect::Turn);

@@ -76,7 +76,7 @@ impl Acceptor<'_> {
         } else if !is_broker {
             self.slots.await_login(cx, self.sessions, conn, peer.socket_address().ip());
         }
-        self.sessions.order_receive(cx, conn, None);
+        self.sessions.request_receive(cx, conn, None);
         self.sessions.watch(conn);
     }
 }

@@ -362,7 +362,7 @@ impl Receiver<'_> {
             ParseEnd::Empty => {
                 session.wait = Wait::No;
                 let is_skipping = session.incoming.skip > 0;
-                self.sessions.order_receive(cx, conn, None);
+                self.sessions.request_receive(cx, conn, None);
                 if is_skipping {
                     self.sessions.watch(conn);
                 }
@@ -373,7 +373,7 @@ impl Receiver<'_> {
                 let is_roomy =
                     !session.phase.is_before_login() && cx.can_hold(cx.config.memory_bytes / 4);
                 let target = session.incoming.target(cx.memory, frame_bytes, is_roomy);
-                self.sessions.order_receive(cx, conn, Some(target));
+                self.sessions.request_receive(cx, conn, Some(target));
                 self.sessions.watch(conn);
             }
             ParseEnd::Waiting(wait) => {

@@ -93,7 +93,7 @@ fn interrupted_first_start_replays_without_a_vote() {
 #[test]
 fn impossible_records_are_refused() {
     let gap = [snapshot(1, 1), entry(2, 1), entry(4, 1)];
-    assert_eq!(fold(&gap), Err(ReplayError::Gap { expected: 3, found: 4 }));
+    assert_eq!(fold(&gap), Err(ReplayError::MissingEntries { expected: 3, found: 4 }));
     assert_eq!(fold(&[entry(4, 1)]), Err(ReplayError::NoSnapshot));
     let fell = [snapshot(1, 3), entry(2, 2)];
     assert_eq!(fold(&fell), Err(ReplayError::TermDecreased { index: 2 }));

@@ -31,7 +31,7 @@ struct LocalLane {
 pub(super) fn mend(
     survivors: &Survivors,
     plan: &Plan,
-    gaps: OffsetJumps,
+    jumps: OffsetJumps,
 ) -> Result<Mended, StartError> {
     let metadata = plan.metadata();
 
@@ -45,14 +45,14 @@ pub(super) fn mend(
             opened => opened.map_err(|error| lane.failed(&error))?,
         };
         if plan.starts_empty(lane.config.lane) {
-            for batch in gaps.longest().batches(metadata, lane.config.lane) {
+            for batch in jumps.longest().batches(metadata, lane.config.lane) {
                 log.append(&batch).map_err(|error| lane.failed(&error))?;
             }
         }
 
         let mut partitions = partitions_in(metadata, lane.config.lane);
         bounds.extend(partitions.iter().filter_map(|id| Some((*id, log.open_partition(*id)?))));
-        log.finish(&gaps.batches(metadata, lane.config.lane))
+        log.finish(&jumps.batches(metadata, lane.config.lane))
             .map_err(|error| lane.failed(&error))?;
 
         partitions
@@ -62,7 +62,7 @@ pub(super) fn mend(
         }
     }
 
-    let mut journals = Journals::new(metadata, &bounds, gaps, wall_now());
+    let mut journals = Journals::new(metadata, &bounds, jumps, wall_now());
     for (lane, partitions) in homes {
         let failed = |error| lane.failed(&error);
         let mut log = lane.open().map_err(failed)?;

@@ -87,7 +87,7 @@ pub struct Arrival {
 
 /// A request to the gate. Each shard bounds the number of its own requests.
 #[derive(Debug)]
-enum Order {
+enum Request {
     Dial { shard: usize, socket: OwnedFd, dial: Dial },
     Verify { shard: usize, conn: Conn, peer: SocketAddr, credential: Box<Credential> },
     Stop,
@@ -98,7 +98,7 @@ enum Order {
 pub struct GateHandle {
     shard: usize,
     arrivals: SyncSender<(usize, Arrival)>,
-    orders: Sender<Order>,
+    requests: Sender<Request>,
     wake: Arc<OwnedFd>,
 }
 
@@ -106,7 +106,7 @@ pub struct GateHandle {
 #[derive(Debug)]
 struct Inbox {
     arrivals: Receiver<(usize, Arrival)>,
-    orders: Receiver<Order>,
+    requests: Receiver<Request>,
     /// An eventfd that is written after each message.
     wake: Arc<OwnedFd>,
 }
@@ -116,10 +116,13 @@ impl GateHandle {
     fn new() -> io::Result<(Self, Inbox)> {
         let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let (arrivals, arrival_receiver) = mpsc::sync_channel(ARRIVALS_MAX);
-        let (orders, order_receiver) = mpsc::channel();
-        let inbox =
-            Inbox { arrivals: arrival_receiver, orders: order_receiver, wake: Arc::clone(&wake) };
-        Ok((Self { shard: 0, arrivals, orders, wake }, inbox))
+        let (requests, request_receiver) = mpsc::channel();
+        let inbox = Inbox {
+            arrivals: arrival_receiver,
+            requests: request_receiver,
+            wake: Arc::clone(&wake),
+        };
+        Ok((Self { shard: 0, arrivals, requests, wake }, inbox))
     }
 
     /// Submits an accepted connection for its handshake.
@@ -137,16 +140,16 @@ impl GateHandle {
 
     /// Submits a connection to another broker for its handshake and preamble.
     pub fn dial(&self, socket: OwnedFd, dial: Dial) {
-        self.order(Order::Dial { shard: self.shard, socket, dial });
+        self.request(Request::Dial { shard: self.shard, socket, dial });
     }
 
     /// Submits a password or token for verification.
     pub fn verify(&self, conn: Conn, peer: SocketAddr, credential: Box<Credential>) {
-        self.order(Order::Verify { shard: self.shard, conn, peer, credential });
+        self.request(Request::Verify { shard: self.shard, conn, peer, credential });
     }
 
-    fn order(&self, order: Order) {
-        _ = self.orders.send(order);
+    fn request(&self, request: Request) {
+        _ = self.requests.send(request);
         self.wake();
     }
 
@@ -190,7 +193,7 @@ impl Gate {
 
     /// Closes all connections at the gate, and waits until `deadline` for the thread to exit.
     pub fn end(self, deadline: Instant) {
-        self.handle.order(Order::Stop);
+        self.handle.request(Request::Stop);
         wait_finished(&self.thread, deadline);
     }
 }
@@ -214,13 +217,13 @@ fn take_messages(inbox: &Inbox, jobs: &mut Jobs) -> bool {
     _ = rustix::io::read(&*inbox.wake, &mut [0; 8]);
     // Take a limited number of messages, so that a flood of them cannot starve the jobs. Leftover messages need no new
     // wake-up, because the gate does not sleep while it has jobs to run.
-    for order in inbox.orders.try_iter().take(JOBS_MAX) {
-        match order {
-            Order::Dial { shard, socket, dial } => jobs.add_dial(shard, socket, dial),
-            Order::Verify { shard, conn, peer, credential } => {
+    for request in inbox.requests.try_iter().take(JOBS_MAX) {
+        match request {
+            Request::Dial { shard, socket, dial } => jobs.add_dial(shard, socket, dial),
+            Request::Verify { shard, conn, peer, credential } => {
                 jobs.add_verification(shard, conn, peer, credential);
             }
-            Order::Stop => return false,
+            Request::Stop => return false,
         }
     }
     for (shard, arrival) in inbox.arrivals.try_iter().take(ARRIVALS_MAX) {

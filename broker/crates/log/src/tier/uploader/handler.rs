@@ -168,7 +168,7 @@ impl UploadHandler<'_> {
         let starts = self.uploader.point.log_starts(self.log.partitions);
         let mut image = image.clone();
         image.partitions.retain(|id, listed| !starts.is_dead(*id, listed.end));
-        image.gaps.retain(|(id, _), next| !starts.is_dead(*id, *next));
+        image.holes.retain(|(id, _), next| !starts.is_dead(*id, *next));
 
         let folder = image.folder(self.common.config.lane);
         let random = Random::new(self.common.new_nonce());

@@ -79,7 +79,7 @@ pub fn continue_load(
     let deposed = Nanos(lane.leader().map_or(0, |_| QUORUM_LOST_AFTER_NS));
     let reconnect = Nanos::from_millis(context.settings.reconnect_grace_ms.into());
     coordinator.start(context, deposed.max(reconnect));
-    if replayed.has_gaps {
+    if replayed.has_missing_range {
         cx.counters.group_losses += 1;
         coordinator.recover_from_loss(context, journal);
     }

@@ -210,7 +210,7 @@ impl HostedPartition {
     fn continue_load(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
         let Some(replayed) = self.host.continue_replay(cx, lane) else { return };
         cx.counters.queue_loads += 1;
-        cx.counters.queue_losses += u64::from(replayed.has_gaps);
+        cx.counters.queue_losses += u64::from(replayed.has_missing_range);
         self.handler(cx, lane).expect("the replay is complete").resume(cx);
     }
 

@@ -164,10 +164,10 @@ impl ActiveQueue {
             lane.log().cold_source((context.partition, 0), read.from).is_some()
         });
         let requester = self.waiters.admit_read(cx, connections, &self.queue, is_cold)?;
-        self.order_read(cx, lane, context.partition, wanted, requester)
+        self.issue_read(cx, lane, context.partition, wanted, requester)
     }
 
-    fn order_read(
+    fn issue_read(
         &mut self,
         cx: &mut Cx<'_>,
         lane: &mut Lane,

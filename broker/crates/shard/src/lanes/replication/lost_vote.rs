@@ -61,8 +61,8 @@ impl Lane {
             }
             StoredVote::Missing | StoredVote::Unusable => {
                 let record = cx.view.lane(self.id).filter(|_| cx.is_view_caught_up());
-                let had_one_copy = record.is_some_and(LaneRecord::is_leaving_one_copy);
-                let own_epoch = match had_one_copy {
+                let had_one_replica = record.is_some_and(LaneRecord::is_leaving_one_replica);
+                let own_epoch = match had_one_replica {
                     true => self.log.accepted().max(self.log.promised()),
                     false => Epoch(0),
                 };
@@ -71,7 +71,7 @@ impl Lane {
                 // The metadata is older than the log if it was restored from a backup.
                 let Some(vote) = vote.filter(|vote| !is_outdated(*vote)) else { return false };
 
-                if !had_one_copy && self.log.promised() > Epoch(0) {
+                if !had_one_replica && self.log.promised() > Epoch(0) {
                     cx.counters.votes_lost += 1;
                     tracing::error!(
                         lane = self.id.0,

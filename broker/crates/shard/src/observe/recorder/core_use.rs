@@ -23,7 +23,7 @@ pub struct CoreUse {
     periods: VecDeque<Period>,
     stepped_at: Monotonic,
     /// Longest time between two steps since the previous sample.
-    gap_max: Nanos,
+    step_interval_max: Nanos,
 }
 
 /// The time between two samples.
@@ -44,7 +44,7 @@ impl Default for CoreUse {
             total: CoreSample::default(),
             periods: VecDeque::with_capacity(PERIODS_MAX),
             stepped_at: Monotonic(0),
-            gap_max: Nanos(0),
+            step_interval_max: Nanos(0),
         }
     }
 }
@@ -52,7 +52,7 @@ impl Default for CoreUse {
 impl CoreUse {
     #[inline]
     pub fn on_step(&mut self, now: Monotonic) {
-        self.gap_max = self.gap_max.max(now - self.stepped_at);
+        self.step_interval_max = self.step_interval_max.max(now - self.stepped_at);
         self.stepped_at = now;
     }
 
@@ -66,7 +66,7 @@ impl CoreUse {
             start: Monotonic(now.0.saturating_sub(sample.elapsed.0)),
             end: now,
             stolen,
-            pause: stolen.min(std::mem::take(&mut self.gap_max)),
+            pause: stolen.min(std::mem::take(&mut self.step_interval_max)),
             is_busy: sample.busy.0 * 100 >= sample.elapsed.0 * BUSY_PERCENT,
         };
         if self.periods.len() == PERIODS_MAX {

@@ -150,7 +150,7 @@ impl Links {
         cx.effects.push(Effect::Prioritize { conn });
         sessions.insert(session);
         self.send_hello(cx, sessions, conn);
-        sessions.order_receive(cx, conn, None);
+        sessions.request_receive(cx, conn, None);
         sessions.watch(conn);
     }
 

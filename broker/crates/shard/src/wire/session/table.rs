@@ -142,7 +142,7 @@ impl Sessions {
         }
     }
 
-    pub(in crate::wire) fn order_receive(
+    pub(in crate::wire) fn request_receive(
         &mut self,
         cx: &mut Cx<'_>,
         conn: Conn,

@@ -96,7 +96,7 @@ fn lane_has_one_copy_again_if_its_broker_dies_while_the_others_catch_up() {
         replicas: [only, others[0], others[1]].map(number).into(),
     });
     story.run_under_load(20);
-    assert!(story.lane(lane).is_leaving_one_copy());
+    assert!(story.lane(lane).is_leaving_one_replica());
     story.cluster.kill(only);
     others.iter().for_each(|other| story.cluster.world(*other).release_disk());
     story.cluster.pass(Nanos::from_secs(5));

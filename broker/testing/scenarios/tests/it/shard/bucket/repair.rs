@@ -474,7 +474,7 @@ fn large_loss_stays_accepted_when_the_metadata_has_forgotten_its_packs() {
             local_start: Offset(1),
             remote_log_end: Offset(1),
             compacted_end: Offset(0),
-            gaps: Vec::new(),
+            holes: Vec::new(),
             aborted: Vec::new(),
             aborted_from: Offset(1),
             latest: Times::NONE,
