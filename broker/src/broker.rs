@@ -9,7 +9,7 @@ use corelog_driver::config::Config;
 use corelog_driver::monitor::Monitor;
 use corelog_driver::{Driver, HousekeepingPin, StartError};
 
-use crate::admin::AdminPort;
+use crate::admin_port::AdminPort;
 use crate::audit::AuditWriter;
 
 /// A broker in this process. Dropping it aborts the broker. Its address and counters come from its [`Driver`].

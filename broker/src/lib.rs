@@ -4,7 +4,7 @@
 //! The actual work is done by the crates in the sibling folders; `docs/internals/CONTRIBUTING.md` has a map of them.
 
 pub mod add_brokers;
-mod admin;
+mod admin_port;
 mod audit;
 mod broker;
 mod cluster;
@@ -14,7 +14,7 @@ mod own_client;
 mod reference;
 
 #[doc(hidden)]
-pub use admin::fuzz as fuzz_admin_port;
+pub use admin_port::fuzz as fuzz_admin_port;
 pub use broker::Broker;
 pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use corelog_base::IS_TEST_BUILD;

@@ -7,7 +7,7 @@ use corelog::{Client, ConsumedRecord, Consumer, Position};
 use corelog_admin::place::wall_ms;
 
 use super::{Filter, STEP_TIME, ScanStep, ShownRecord, Throttle, consumer};
-use crate::admin::http::HttpError;
+use crate::admin_port::http::HttpError;
 
 /// Maximum number of records in one response. Equals `TAIL_RECORDS_MAX` of `records.js`.
 const RECORDS_MAX: usize = 200;

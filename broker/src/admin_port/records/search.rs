@@ -14,8 +14,8 @@ use std::time::{Duration, Instant};
 use corelog::{ConsumedRecord, FetchedRecord, Offset, Position};
 
 use super::{Filter, PAGE_RECORDS, Progress, STEP_TIME, ScanStep, ShownRecord, Throttle, consumer};
-use crate::admin::clients::{OpenClient, PATIENCE};
-use crate::admin::http::{HttpError, Result};
+use crate::admin_port::clients::{OpenClient, PATIENCE};
+use crate::admin_port::http::{HttpError, Result};
 
 /// Target size of a window. A step cannot end within a window.
 const WINDOW_BYTES: u64 = 4 << 20;

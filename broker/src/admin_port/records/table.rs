@@ -8,9 +8,9 @@ use corelog::access::Principal;
 use corelog_driver::keys::random_bytes;
 
 use super::{Reader, Throttle};
-use crate::admin::clients::{Clients, OpenClient};
-use crate::admin::lock;
-use crate::admin::viewer::Viewer;
+use crate::admin_port::clients::{Clients, OpenClient};
+use crate::admin_port::lock;
+use crate::admin_port::viewer::Viewer;
 
 /// Maximum number of stored scans. A new scan beyond it evicts the scan that has been idle longest.
 const SCANS_MAX: usize = 32;
