@@ -10,12 +10,11 @@ use corelog_protocol::message::{OffsetSearch, Offsets, OffsetsAnswer, OffsetsQue
 use super::accept::FetchedBatch;
 use super::consumers::Consumers;
 use super::follower_fetch::FollowerFetch;
-use crate::engine::cluster::context::{Context, Retry};
+use super::state::{Progress, State};
+use crate::engine::cluster::context::Context;
 use crate::engine::cluster::redirects::Redirects;
 use crate::engine::cluster::topics::{Partition, Topics};
-use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::step::ids::ConsumerId;
-use crate::engine::step::time::Monotonic;
 use crate::engine::{AssignmentId, Effects, Isolation, Position};
 use crate::{Error, Refusal};
 
@@ -59,7 +58,7 @@ pub(crate) struct Assignment {
     pub name: Arc<str>,
     pub partition: u32,
     pub is_paused: bool,
-    pub stage: Stage,
+    pub progress: Progress,
     /// Next offset to fetch.
     pub next_offset: Offset,
     /// The end of the partition, according to the latest fetch reply.
@@ -67,9 +66,6 @@ pub(crate) struct Assignment {
     /// Whether a broker has confirmed that `next_offset` is a position of this partition. An offset given by the user
     /// may not exist.
     pub offset_confirmed: bool,
-    /// Increases with every seek or change of replica. Replies to requests of an earlier generation are ignored.
-    pub generation: u64,
-    pub fetch: FetchState,
     /// Whether the last fetch ended with a small batch and the broker has more records.
     pub has_small_backlog: bool,
     /// Connection of the last fetch or offset query.
@@ -79,35 +75,12 @@ pub(crate) struct Assignment {
     pub buffer: Buffer,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stage {
-    /// Waits for the topic's metadata.
-    AwaitingMetadata(Position),
-    /// Waits for the offset of this position.
-    ResolvingOffset(Position),
-    Fetching,
-    /// Stopped by an error, which the user may not have taken yet.
-    Failed,
-}
-
-/// The next fetch or offset query of an assignment.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum FetchState {
-    Idle,
-    /// Waits in a list: `fetchable` of its connection, `starved` of its consumer, or the engine's `retries`.
-    Queued,
-    /// In a fetch, or watched by the broker.
-    InFlight,
-}
-
 /// Tracks contact with the leaders of the partition's lane.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderState {
     /// Epoch of the last known leader.
     pub epoch: Option<Epoch>,
     pub redirects: Redirects,
-    /// Time of the retry after a broker refused because it does not lead the lane.
-    pub retry_at: Option<Monotonic>,
 }
 
 /// Batches that have been fetched but not yet taken, and the error that follows them.
@@ -169,11 +142,9 @@ impl Assignment {
             name,
             partition,
             is_paused: false,
-            stage: Stage::Failed,
+            progress: Progress::new(),
             next_offset: Offset(0),
             offset_confirmed: false,
-            generation: 0,
-            fetch: FetchState::Idle,
             has_small_backlog: false,
             known_end: None,
             connection: None,
@@ -188,24 +159,14 @@ impl Assignment {
         topics.partition(self.topic?, self.partition)
     }
 
+    pub(crate) fn state(&self) -> State {
+        self.progress.state()
+    }
+
     /// Invalidates the fetch in flight.
     pub(crate) fn cancel_fetch(&mut self) {
-        self.generation += 1;
+        self.progress.cancel_fetch();
         self.has_small_backlog = false;
-        self.end_fetch();
-    }
-
-    pub(crate) fn end_fetch(&mut self) {
-        if self.fetch == FetchState::InFlight {
-            self.fetch = FetchState::Idle;
-        }
-    }
-
-    /// Called when the assignment has been removed from the list that it was waiting in.
-    pub(crate) fn unqueue(&mut self) {
-        if self.fetch == FetchState::Queued {
-            self.fetch = FetchState::Idle;
-        }
     }
 
     /// Drops fetched batches and invalidates the fetch in flight, since the position changes. Returns the freed budget.
@@ -238,7 +199,7 @@ impl Consumers {
     }
 
     pub(crate) fn unassign(&mut self, cx: &mut Context, id: AssignmentId) {
-        self.dequeue(cx, id);
+        self.enter(cx, id, State::Idle);
         let Some(gone) = self.assignments.remove(&id) else { return };
         let consumer = &mut self[gone.consumer];
         consumer.used -= gone.buffer.bytes;
@@ -248,7 +209,6 @@ impl Consumers {
             consumer.readable.retain(|&other| other != id);
         }
         if let Some(readers) = gone.topic.and_then(|topic| self.readers.get_mut(&topic)) {
-            readers.waiting.retain(|&other| other != id);
             readers.all.remove(&(gone.partition, id));
         }
         self.resume_starved(cx, gone.consumer);
@@ -261,7 +221,6 @@ impl Consumers {
         position: Position,
         effects: &mut Effects<T>,
     ) {
-        self.dequeue(cx, id);
         let Some(at) = self.assignments.get_mut(&id) else { return };
         let (consumer, bytes) = (at.consumer, at.drop_fetched());
         at.buffer.error = None;
@@ -292,7 +251,7 @@ impl Consumers {
 
     pub(crate) fn position(&self, id: AssignmentId) -> Option<Offset> {
         let at = self.assignments.get(&id)?;
-        let next = (at.stage == Stage::Fetching).then_some(at.next_offset);
+        let next = at.state().has_offset().then_some(at.next_offset);
         at.buffer.first_offset().or(next)
     }
 
@@ -309,49 +268,43 @@ impl Consumers {
         effects: &mut Effects<T>,
     ) {
         let Some(at) = self.assignments.get_mut(&id) else { return };
-        at.stage = Stage::AwaitingMetadata(position);
         let topic = match cx.topic(&at.name) {
             Ok(topic) => topic,
-            Err(error) => return self.fail(id, error, effects),
+            Err(error) => return self.fail(cx, id, error, effects),
         };
         if cx.topics[topic].must_wait_for(Some(at.partition)) {
-            let waiting = &mut self.readers.entry(topic).or_default().waiting;
-            if !waiting.contains(&id) {
-                waiting.push(id);
-            }
+            self.enter(cx, id, State::AwaitingMetadata(position));
             return cx.describe_topic(topic);
         }
         if at.partition >= cx.topics[topic].partition_count {
             let (topic, partition) = (Arc::clone(&at.name), at.partition);
-            return self.fail(id, Error::UnknownPartition { topic, partition }, effects);
+            return self.fail(cx, id, Error::UnknownPartition { topic, partition }, effects);
         }
+
         let leader = at.partition_in(&cx.topics).filter(|it| it.leader().is_some()).copied();
         at.leader.epoch = at.leader.epoch.or(leader.map(|it| it.epoch));
         if let Position::Offset(offset) = position {
-            at.stage = Stage::Fetching;
             at.next_offset = offset;
             at.offset_confirmed = false;
+            self.enter(cx, id, State::Idle);
             return self.schedule_fetch(cx, id);
         }
-        at.stage = Stage::ResolvingOffset(position);
-        let generation = at.generation;
-        self.dequeue(cx, id);
-        let connection = leader.map(|it| it.connection);
-        if let Some(at) = self.assignments.get_mut(&id) {
-            at.connection = connection;
-            at.follower_fetch.is_active = false;
-        }
-        match connection {
-            Some(connection) => cx.connections[connection]
-                .control_requests
-                .push_back(ControlRequest::ResolveOffset(id, generation)),
-            None => cx.describe_topic(topic),
+
+        at.connection = leader.map(|it| it.connection);
+        at.follower_fetch.is_active = false;
+        match at.connection {
+            Some(connection) => self.enter(cx, id, State::ResolvingOffset { position, connection }),
+            None => {
+                self.enter(cx, id, State::AwaitingLeader(position));
+                cx.describe_topic(topic);
+            }
         }
     }
 
-    /// Whether the reply to an offset query is still needed.
-    pub(crate) fn needs_offset(&self, id: AssignmentId, generation: u64) -> bool {
-        self.assignments.get(&id).is_some_and(|at| at.generation == generation)
+    /// The position that an offset query of this generation has to resolve. Returns `None` if the query is stale.
+    pub(crate) fn queried_position(&self, id: AssignmentId, generation: u64) -> Option<Position> {
+        let at = self.assignments.get(&id).filter(|at| at.progress.generation() == generation)?;
+        at.state().unresolved()
     }
 
     /// Encodes the offset query of an assignment. Returns false if it is no longer needed.
@@ -363,11 +316,9 @@ impl Consumers {
         generation: u64,
         out: &mut Vec<u8>,
     ) -> bool {
-        let Some(at) = self.assignments.get(&id).filter(|at| at.generation == generation) else {
-            return false;
-        };
-        let Some(partition) = at.partition_in(topics).map(|it| it.id) else { return false };
-        let Stage::ResolvingOffset(position) = at.stage else { return false };
+        let Some(position) = self.queried_position(id, generation) else { return false };
+        let partition = self.assignments.get(&id).and_then(|at| at.partition_in(topics));
+        let Some(partition) = partition.map(|it| it.id) else { return false };
         let search = position.search();
         Offsets { partitions: vec![OffsetsQuery { partition, search, search_start: Offset(0) }] }
             .encode(correlation, out);
@@ -383,15 +334,12 @@ impl Consumers {
         effects: &mut Effects<T>,
     ) {
         let Some(isolation) = self.isolation(id) else { return };
+        let Some(position) = self.queried_position(id, generation) else { return };
         let Some(at) = self.assignments.get_mut(&id) else { return };
-        let Stage::ResolvingOffset(position) = at.stage else { return };
-        if at.generation != generation {
-            return;
-        }
         match answer {
             Ok(answer @ OffsetsAnswer { error: None, committed_end, .. }) => {
                 at.next_offset = position.offset_in(&answer, isolation);
-                at.stage = Stage::Fetching;
+                at.progress.end_wait();
                 at.leader.redirects.count = 0;
                 at.follower_fetch.on_leader_end(committed_end);
                 at.offset_confirmed = !matches!(position, Position::Offset(_));
@@ -419,33 +367,23 @@ impl Consumers {
     ) {
         let readers = self.readers.get_mut(&topic);
         for id in readers.map(|it| std::mem::take(&mut it.waiting)).unwrap_or_default() {
-            if let Some(&Assignment { stage: Stage::AwaitingMetadata(position), .. }) =
-                self.assignments.get(&id)
-            {
-                self.start(cx, id, position, effects);
-            }
+            self.resume(cx, id, effects);
         }
     }
 
-    /// Continues an assignment with its next step, after a delay.
-    pub(crate) fn on_retry<T>(
+    /// Ends an assignment's wait, and continues with its next step.
+    pub(crate) fn resume<T>(
         &mut self,
         cx: &mut Context,
         id: AssignmentId,
         effects: &mut Effects<T>,
     ) {
-        let Some(at) = self.assignments.get_mut(&id) else { return };
-        at.unqueue();
-        at.leader.retry_at = None;
-        self.resume(cx, id, effects);
-    }
-
-    /// Continues an assignment with its next step.
-    fn resume<T>(&mut self, cx: &mut Context, id: AssignmentId, effects: &mut Effects<T>) {
-        match self.assignments.get(&id).map(|at| at.stage) {
-            Some(Stage::ResolvingOffset(position)) => self.start(cx, id, position, effects),
-            Some(Stage::Fetching) => self.schedule_fetch(cx, id),
-            Some(Stage::AwaitingMetadata(_) | Stage::Failed) | None => {}
+        let Some(state) = self.assignments.get(&id).map(Assignment::state) else { return };
+        if let Some(position) = state.unresolved() {
+            self.start(cx, id, position, effects);
+        } else if state.has_offset() {
+            self.enter(cx, id, State::Idle);
+            self.schedule_fetch(cx, id);
         }
     }
 
@@ -458,15 +396,14 @@ impl Consumers {
     ) {
         for id in self.readers_of(topic) {
             let Some(at) = self.assignments.get(&id) else { continue };
-            if !matches!(at.stage, Stage::ResolvingOffset(_) | Stage::Fetching) {
+            let state = at.state();
+            if matches!(state, State::AwaitingMetadata(_) | State::Failed) {
                 continue;
             }
             let partition = at.partition_in(&cx.topics).filter(|it| it.leader().is_some()).copied();
             let leader = partition.map(|it| it.connection);
-            let target = match at.stage {
-                Stage::Fetching => self.preferred_source(cx, id),
-                _ => leader,
-            };
+            let target = if state.has_offset() { self.preferred_source(cx, id) } else { leader };
+
             let Some(at) = self.assignments.get_mut(&id) else { continue };
             let epoch = partition.map(|it| it.epoch);
             let is_elected = epoch.is_some() && epoch != at.leader.epoch;
@@ -474,63 +411,50 @@ impl Consumers {
                 at.leader.epoch = epoch;
                 at.leader.redirects.reset_on_election(cx.now);
             }
+
             // A fetch in flight at the leader may finish, even if a replica is closer.
-            let is_fetching = at.fetch == FetchState::InFlight;
-            let may_stay = target == at.connection || is_fetching && leader == at.connection;
-            let may_retry_now = at.leader.redirects.may_retry_now();
-            let skips_delay = is_elected && at.leader.retry_at.is_some() && may_retry_now;
-            if target.is_none() || may_stay && !skips_delay {
+            let may_stay =
+                target == at.connection || state == State::Fetching && leader == at.connection;
+            let may_retry_now = state.is_redirected() && at.leader.redirects.may_retry_now();
+            if target.is_none() || may_stay && !(is_elected && may_retry_now) {
                 continue;
             }
             at.cancel_fetch();
-            if let Some(retry_at) = at.leader.retry_at.filter(|_| may_retry_now) {
-                at.leader.retry_at = None;
-                at.unqueue();
-                cx.retries.remove(&(retry_at, Retry::Assignment(id)));
-            }
-            self.dequeue(cx, id);
-            let Some(at) = self.assignments.get_mut(&id) else { continue };
             at.connection = None;
-            // An assignment that is waiting for budget resumes by itself, but an offset query was dropped along with
-            // the old connection.
-            let lacks_answer =
-                matches!(at.stage, Stage::ResolvingOffset(_)) && at.leader.retry_at.is_none();
-            if at.fetch != FetchState::Queued || lacks_answer {
+
+            // An assignment that is waiting for budget or for its backoff finds the new broker when that wait ends.
+            if may_retry_now || !matches!(state, State::Starved | State::BackingOff { .. }) {
                 self.resume(cx, id, effects);
             }
         }
     }
 
     /// Fails all assignments of a topic.
-    pub(crate) fn fail_topic<T>(&mut self, topic: usize, error: &Error, effects: &mut Effects<T>) {
-        let Some(readers) = self.readers.get_mut(&topic) else { return };
-        readers.waiting.clear();
+    pub(crate) fn fail_topic<T>(
+        &mut self,
+        cx: &mut Context,
+        topic: usize,
+        error: &Error,
+        effects: &mut Effects<T>,
+    ) {
         for id in self.readers_of(topic) {
-            if self.assignments.get(&id).is_some_and(|at| at.stage != Stage::Failed) {
-                self.fail(id, error.clone(), effects);
+            if self.assignments.get(&id).is_some_and(|at| at.state() != State::Failed) {
+                self.fail(cx, id, error.clone(), effects);
             }
         }
     }
 
-    /// Fails an assignment that has been taken from the list of its connection, unless it has failed already.
-    pub(crate) fn fail_queued<T>(
+    /// Stops an assignment with an error.
+    pub(crate) fn fail<T>(
         &mut self,
+        cx: &mut Context,
         id: AssignmentId,
-        error: &Error,
+        error: Error,
         effects: &mut Effects<T>,
     ) {
-        let Some(at) = self.assignments.get_mut(&id) else { return };
-        at.unqueue();
-        if at.stage != Stage::Failed {
-            self.fail(id, error.clone(), effects);
-        }
-    }
-
-    /// Stops an assignment with an error.
-    pub(crate) fn fail<T>(&mut self, id: AssignmentId, error: Error, effects: &mut Effects<T>) {
         if let Some(at) = self.assignments.get_mut(&id) {
-            at.stage = Stage::Failed;
             at.buffer.error = Some(error);
+            self.enter(cx, id, State::Failed);
             self.note_readable(id, effects);
         }
     }

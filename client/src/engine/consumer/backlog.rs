@@ -6,8 +6,8 @@
 
 use corelog_protocol::message::FETCH_PARTITIONS_MAX;
 
-use super::assignment::FetchState;
 use super::consumers::Consumers;
+use super::state::State;
 use crate::engine::cluster::context::Context;
 use crate::engine::connection::request_table::{FetchItem, FetchRequest};
 
@@ -45,9 +45,9 @@ impl Consumers {
         for item in answered.items() {
             if self.is_current(item)
                 && let Some(assignment) = self.assignments.get_mut(&item.assignment)
-                && assignment.fetch == FetchState::Idle
+                && assignment.state() == State::Idle
             {
-                assignment.fetch = FetchState::InFlight;
+                assignment.progress.begin_fetch();
                 larger.waiting.push(FetchItem { offset: assignment.next_offset, ..*item });
             }
         }
@@ -57,7 +57,7 @@ impl Consumers {
     fn has_small_backlog<'a>(&self, items: impl IntoIterator<Item = &'a FetchItem>) -> bool {
         items.into_iter().any(|item| {
             self.assignments.get(&item.assignment).is_some_and(|assignment| {
-                assignment.generation == item.generation && assignment.has_small_backlog
+                assignment.progress.generation() == item.generation && assignment.has_small_backlog
             })
         })
     }

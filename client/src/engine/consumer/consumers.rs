@@ -8,7 +8,8 @@ use std::sync::Arc;
 use corelog_protocol::compression::Codec;
 
 use super::accept::FetchedBatch;
-use super::assignment::{Assignment, Stage};
+use super::assignment::Assignment;
+use super::state::State;
 use super::unpacking::Unpacking;
 use crate::Error;
 use crate::engine::cluster::connections::ShardConnection;
@@ -234,7 +235,7 @@ impl Consumers {
                 }
                 self[consumer].used -= batch.bytes();
                 if let Err(error) = &unpacked {
-                    self.fail_damaged(id, error.clone(), effects);
+                    self.fail_damaged(cx, id, error.clone(), effects);
                 }
                 // Success and error both free budget.
                 self.schedule_fetch(cx, id);
@@ -266,7 +267,7 @@ impl Consumers {
         // of the old topic does not become the assignment's position in the new one.
         let is_recreated =
             at.partition_in(&cx.topics).is_some_and(|it| it.id != batch.partition_id);
-        if is_recreated && at.stage != Stage::Failed {
+        if is_recreated && at.state() != State::Failed {
             return;
         }
 
@@ -279,6 +280,7 @@ impl Consumers {
     /// Reports a batch that cannot be used, and drops the batches fetched after it.
     pub(crate) fn fail_damaged<T>(
         &mut self,
+        cx: &mut Context,
         id: AssignmentId,
         error: Error,
         effects: &mut Effects<T>,
@@ -286,7 +288,7 @@ impl Consumers {
         if let Some(at) = self.assignments.get_mut(&id) {
             let (consumer, bytes) = (at.consumer, at.buffer.clear());
             self[consumer].used -= bytes;
-            self.fail(id, error, effects);
+            self.fail(cx, id, error, effects);
         }
     }
 
@@ -317,7 +319,7 @@ impl Consumers {
         if self[consumer].has_room() {
             for id in std::mem::take(&mut self[consumer].starved) {
                 if let Some(at) = self.assignments.get_mut(&id) {
-                    at.unqueue();
+                    at.progress.end_wait();
                     self.schedule_fetch(cx, id);
                 }
             }
@@ -331,7 +333,7 @@ impl Consumers {
             let Some(at) = self.assignments.get_mut(id) else { continue };
             // Keep the batches of an assignment that has failed, because the broker may no longer be able to return
             // them.
-            if at.stage == Stage::Fetching
+            if at.state().has_offset()
                 && let Some(first) = at.buffer.first_offset()
             {
                 at.next_offset = first;
@@ -360,14 +362,11 @@ impl Consumers {
         let answers = |at: &ShardConnection| {
             at.is_open() && !at.is_suspect() && at.link.iter().all(|it| !it.liveness.is_silent())
         };
-        let is_unreachable = |at: &Assignment| match at.stage {
+        let is_unreachable = |at: &Assignment| match at.state() {
             _ if at.consumer != consumer || at.is_paused => false,
-            Stage::AwaitingMetadata(_) | Stage::ResolvingOffset(_) => true,
-            Stage::Fetching => {
-                at.leader.retry_at.is_some()
-                    || !at.connection.is_some_and(|it| answers(&cx.connections[it]))
-            }
-            Stage::Failed => false,
+            State::Failed => false,
+            state if !state.has_offset() || state.is_redirected() => true,
+            _ => !at.connection.is_some_and(|it| answers(&cx.connections[it])),
         };
         self.assignments
             .iter()

@@ -17,13 +17,13 @@ use corelog_protocol::message::{
 };
 
 use super::accept::{FetchedBatch, accept_entries};
-use super::assignment::{FetchState, Stage};
 use super::backlog::SMALL_BATCH_BYTES_MAX;
 use super::consumers::Consumers;
+use super::state::State;
 use crate::engine::cluster::context::{Context, RETRY_NANOS, Retry};
 use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::connection::link::Frame;
-use crate::engine::connection::request_table::{ControlRequest, FetchItem, FetchRequest, Request};
+use crate::engine::connection::request_table::{FetchItem, FetchRequest, Request};
 use crate::engine::connection::wire::ProtocolViolation;
 use crate::engine::step::ids::{AssignmentId, ConsumerId};
 use crate::engine::step::time::{MILLIS, Monotonic};
@@ -83,18 +83,15 @@ impl Consumers {
         let is_indefinite = !refusal.code.is_definite() && refusal.code != ErrorCode::Unrecognized;
         if !is_stale && !is_indefinite && !refusal.code.may_retry() {
             let error = cx.refused(refusal, Operation::Read, &at.name);
-            return self.fail(id, error, effects);
+            return self.fail(cx, id, error, effects);
         }
         let redirects = at.leader.redirects.count;
         let wait = match is_stale && has_peers {
             true => least_nanos.max(cx.redirect_nanos(redirects)),
             false => least_nanos.max(RETRY_NANOS),
         };
-        let retry_at = cx.retry_after(wait, Retry::Assignment(id));
-        at.fetch = FetchState::Queued;
         if is_stale {
             at.leader.redirects.add();
-            at.leader.retry_at = Some(retry_at);
             if redirects > 0 {
                 cx.switch_metadata_broker();
             }
@@ -102,42 +99,23 @@ impl Consumers {
                 cx.describe_topic(topic);
             }
         }
+        let (until, position) = (cx.now.after(wait), at.state().unresolved());
+        self.enter(cx, id, State::BackingOff { until, position, is_redirect: is_stale });
     }
 
     /// Schedules an assignment for the next fetch, if it may be fetched.
     pub(crate) fn schedule_fetch(&mut self, cx: &mut Context, id: AssignmentId) {
         let Some(at) = self.assignments.get(&id) else { return };
-        if at.stage != Stage::Fetching
+        if at.state() != State::Idle
             || at.is_paused
-            || at.fetch != FetchState::Idle
             || at.buffer.bytes >= self[at.consumer].config.partition_bytes_max as usize
         {
             return;
         }
         let topic = at.topic;
         match self.select_source(cx, id) {
-            Some(connection) => {
-                cx.connections[connection].fetchable.push_back(id);
-                if let Some(at) = self.assignments.get_mut(&id) {
-                    at.fetch = FetchState::Queued;
-                }
-            }
+            Some(connection) => self.enter(cx, id, State::Queued { connection }),
             None => topic.into_iter().for_each(|topic| cx.describe_topic(topic)),
-        }
-    }
-
-    /// Removes an assignment from the lists of its connection.
-    pub(crate) fn dequeue(&mut self, cx: &mut Context, id: AssignmentId) {
-        let Some(at) = self.assignments.get_mut(&id) else { return };
-        let Some(connection) = at.connection else { return };
-        let connection = &mut cx.connections[connection];
-        let is_own =
-            |it: &ControlRequest| matches!(it, ControlRequest::ResolveOffset(own, _) if *own == id);
-        connection.control_requests.retain(|request| !is_own(request));
-        let length = connection.fetchable.len();
-        connection.fetchable.retain(|&other| other != id);
-        if connection.fetchable.len() < length {
-            at.unqueue();
         }
     }
 
@@ -181,7 +159,7 @@ impl Consumers {
             };
             for item in &items {
                 if let Some(at) = self.assignments.get_mut(&item.assignment) {
-                    at.fetch = FetchState::InFlight;
+                    at.progress.begin_fetch();
                 }
             }
             cx.count_fetch(connection, items.len() as u64, any_replica);
@@ -224,19 +202,16 @@ impl Consumers {
                 skipped.push(id);
                 continue;
             }
-            // The list may contain an assignment twice, after two retries for different reasons.
-            let may_fetch =
-                at.stage == Stage::Fetching && !at.is_paused && at.fetch != FetchState::InFlight;
-            let partition = at.partition_in(&cx.topics).filter(|_| may_fetch).map(|it| it.id);
+            let partition = at.partition_in(&cx.topics).filter(|_| !at.is_paused).map(|it| it.id);
             if partition.is_some_and(|partition| !ids.insert(partition)) {
                 // Two assignments of the same partition: a fetch may name it only once, so the second one waits for
                 // the next fetch.
                 skipped.push(id);
                 continue;
             }
-            at.unqueue();
+            at.progress.end_wait();
             if let Some(partition) = partition {
-                let (offset, generation) = (at.next_offset, at.generation);
+                let (offset, generation) = (at.next_offset, at.progress.generation());
                 group.items.push(FetchItem { assignment: id, generation, id: partition, offset });
                 group.partitions.push(FetchPartition { partition, offset, bytes_max });
             }
@@ -258,10 +233,7 @@ impl Consumers {
             return Some(bytes_max);
         }
         for item in &group.items {
-            self[group.consumer].starved.push(item.assignment);
-            if let Some(at) = self.assignments.get_mut(&item.assignment) {
-                at.fetch = FetchState::Queued;
-            }
+            self.enter(cx, item.assignment, State::Starved);
         }
         self.resume_starved(cx, group.consumer);
         None
@@ -273,10 +245,8 @@ impl Consumers {
         self[fetch.consumer].release(fetch.bytes_max);
         self.free_slot(fetch.consumer);
         for item in fetch.items() {
-            if let Some(at) = self.assignments.get_mut(&item.assignment)
-                && at.generation == item.generation
-            {
-                at.end_fetch();
+            if let Some(at) = self.assignments.get_mut(&item.assignment) {
+                at.progress.end_fetch(item.generation);
             }
         }
     }
@@ -296,7 +266,7 @@ impl Consumers {
         let assignments = &self.assignments;
         let is_obsolete = |item: &FetchItem| {
             let at = assignments.get(&item.assignment);
-            at.is_none_or(|at| at.generation != item.generation)
+            at.is_none_or(|at| at.progress.generation() != item.generation)
         };
         let Some(link) = &mut cx.connections[connection].link else { return };
         for fetch in link.take_fetches(|fetch| fetch.items().all(is_obsolete)) {
@@ -335,7 +305,7 @@ impl Consumers {
 
     pub(super) fn is_current(&self, item: &FetchItem) -> bool {
         let at = self.assignments.get(&item.assignment);
-        at.is_some_and(|at| at.generation == item.generation && at.stage == Stage::Fetching)
+        at.is_some_and(|at| at.progress.generation() == item.generation && at.state().has_offset())
     }
 
     /// Whether the assignment still needs the records from the offset that this item requested.
@@ -481,7 +451,7 @@ impl Consumers {
             }
         };
         match error {
-            Some(error) => self.fail(id, error, effects),
+            Some(error) => self.fail(cx, id, error, effects),
             None => self.note_readable(id, effects),
         }
     }
@@ -512,8 +482,8 @@ impl Consumers {
         at.next_offset = target;
         cx.counters.positions_moved += 1;
         // Back off, so that a broker that always gives this reply is not queried in a busy loop.
-        at.fetch = FetchState::Queued;
-        cx.retry_after(RETRY_NANOS, Retry::Assignment(id));
+        let until = cx.now.after(RETRY_NANOS);
+        self.enter(cx, id, State::BackingOff { until, position: None, is_redirect: false });
         None
     }
 }

@@ -11,6 +11,7 @@ use corelog_protocol::message::ReplicaPlace;
 
 use super::assignment::Assignment;
 use super::consumers::Consumers;
+use super::state::State;
 use crate::engine::cluster::context::Context;
 use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::step::ids::AssignmentId;
@@ -169,8 +170,10 @@ impl Consumers {
             self.fall_back_to_leader(cx, id, "silent");
             if let Some(at) = self.assignments.get_mut(&id) {
                 at.cancel_fetch();
+                if let State::Queued { .. } = at.state() {
+                    self.enter(cx, id, State::Idle);
+                }
             }
-            self.dequeue(cx, id);
             self.schedule_fetch(cx, id);
         }
         if !left.is_empty() {

@@ -1,6 +1,6 @@
 //! The consume path: positions, fetches, and batches that are waiting for the application.
 //!
-//! An `assignment` is one partition of one consumer. `fetch` prefetches for it, and `accept` validates the bytes.
+//! An `assignment` is one partition of one consumer, and `state` has its state machine. `fetch` prefetches for it, and `accept` validates the bytes.
 
 pub(crate) mod accept;
 pub(crate) mod assignment;
@@ -10,6 +10,7 @@ pub(crate) mod consumers;
 pub(crate) mod fetch;
 pub(crate) mod follower_fetch;
 pub(crate) mod outage;
+pub(crate) mod state;
 pub(crate) mod subscription;
 pub(crate) mod unpacking;
 pub(crate) mod watch;

@@ -1,7 +1,8 @@
 //! Consumers without a group that read all partitions of a topic, including those that are added later.
 
-use super::assignment::{Assignment, Stage};
+use super::assignment::Assignment;
 use super::consumers::Consumers;
+use super::state::State;
 use crate::engine::cluster::context::{Context, Retry};
 use crate::engine::step::time::MILLIS;
 use crate::engine::{AssignmentId, ConsumerId, Effects, Position};
@@ -77,7 +78,7 @@ impl Consumers {
         };
         for old in readers.subscribers.iter_mut().map(advance).collect::<Vec<_>>() {
             let never_began =
-                |it: &Assignment| it.stage == Stage::Failed && it.connection.is_none();
+                |it: &Assignment| it.state() == State::Failed && it.connection.is_none();
             if old.assigned == 0
                 && let Some(first) = self.find(old.consumer, topic, 0)
                 && self.assignments.get(&first).is_some_and(never_began)

@@ -2,13 +2,13 @@
 //! that change. A long poll would have to list them all again for each record.
 //!
 //! This costs an extra round trip per record, so a consumer with few partitions keeps using long polls. A watched
-//! assignment counts as `FetchState::InFlight`, so a seek or a new leader cancels its wait just as it cancels a fetch.
+//! assignment counts as `State::Fetching`, so a seek or a new leader cancels its wait just as it cancels a fetch.
 
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{FetchedPartition, WatchReply};
 
-use super::assignment::FetchState;
 use super::consumers::Consumers;
+use super::state::State;
 use crate::engine::cluster::context::Context;
 use crate::engine::connection::request_table::{FetchItem, Request};
 use crate::engine::connection::watches::ReadMode;
@@ -44,7 +44,7 @@ impl Consumers {
         let is_finished = (end..=fetched.committed_end).contains(&at.next_offset)
             && !at.follower_fetch.is_behind(fetched.committed_end);
         if !is_finished
-            || at.fetch != FetchState::Idle
+            || at.state() != State::Idle
             || !self.uses_watches(cx, at.consumer, connection)
         {
             return;
@@ -58,7 +58,7 @@ impl Consumers {
         let watched = FetchItem { offset: at.next_offset, ..*item };
         link.watches.add(watched, mode, |other| self.is_current(other));
         if let Some(at) = self.assignments.get_mut(&item.assignment) {
-            at.fetch = FetchState::InFlight;
+            at.progress.begin_fetch();
         }
     }
 
@@ -104,9 +104,9 @@ impl Consumers {
     pub(crate) fn end_watches(&mut self, cx: &mut Context, items: &[FetchItem]) {
         for item in items {
             if let Some(at) = self.assignments.get_mut(&item.assignment)
-                && at.generation == item.generation
+                && at.progress.generation() == item.generation
             {
-                at.end_fetch();
+                at.progress.end_fetch(item.generation);
                 self.schedule_fetch(cx, item.assignment);
             }
         }

@@ -474,7 +474,7 @@ impl<T> Engine<T> {
                     cx.on_request_lost(id, was_sent, effects);
                 }
                 Request::Control(ControlRequest::ResolveOffset(id, generation))
-                    if !consumers.needs_offset(id, generation) => {}
+                    if consumers.queried_position(id, generation).is_none() => {}
                 Request::Control(request) => {
                     cx.connections[connection].control_requests.push_back(request);
                 }

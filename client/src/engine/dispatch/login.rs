@@ -77,8 +77,8 @@ impl<T> Engine<T> {
                 ControlRequest::Describe(topic) => self.fail_topic(topic, &error, effects),
                 ControlRequest::Admin(id) => self.context.answer(id, Err(error.clone()), effects),
                 ControlRequest::ResolveOffset(id, generation) => {
-                    if self.consumers.needs_offset(id, generation) {
-                        self.consumers.fail(id, error.clone(), effects);
+                    if self.consumers.queried_position(id, generation).is_some() {
+                        self.consumers.fail(&mut self.context, id, error.clone(), effects);
                     }
                 }
             }
@@ -89,7 +89,7 @@ impl<T> Engine<T> {
             producer.fail_waiting(cx, partition, &error, effects);
         }
         for id in std::mem::take(&mut cx.connections[connection].fetchable) {
-            consumers.fail_queued(id, &error, effects);
+            consumers.fail(cx, id, error.clone(), effects);
         }
         cx.connections[connection].rejection = Some(error);
     }

@@ -12,8 +12,8 @@ use corelog_protocol::message::{PartitionPlace, TopicInfo};
 use crate::engine::cluster::context::{Context, RETRY_NANOS};
 use crate::engine::cluster::topics::PartitionUpdate;
 use crate::engine::connection::wire::ProtocolViolation;
-use crate::engine::consumer::assignment::Stage;
 use crate::engine::consumer::consumers::Consumers;
+use crate::engine::consumer::state::State;
 use crate::engine::producer::produce::Producer;
 use crate::engine::producer::queue::Queue;
 use crate::engine::step::config::Position;
@@ -80,7 +80,8 @@ impl<T> Engine<T> {
         for partition in cx.topics[topic].partitions.clone() {
             producer.fail_waiting(cx, partition, &of_records, effects);
         }
-        consumers.fail_topic(topic, &cx.needing(error, Operation::Read, topic), effects);
+        let for_readers = cx.needing(error, Operation::Read, topic);
+        consumers.fail_topic(cx, topic, &for_readers, effects);
         cx.fail_requests(topic, error, effects);
         if was_scout {
             self.replace_scout();
@@ -172,7 +173,7 @@ impl<T> Engine<T> {
 
         let readers = self.consumers.readers_of(topic);
         let read = readers.iter().filter_map(|id| self.consumers.assignments.get(id));
-        let read = read.filter(|at| at.stage != Stage::Failed).map(|at| at.partition);
+        let read = read.filter(|at| at.state() != State::Failed).map(|at| at.partition);
         let wanted: BTreeSet<u32> = read.chain(requested).collect();
 
         for &at in &cx.topics[topic].partitions {
@@ -273,14 +274,14 @@ impl Consumers {
     ) {
         for id in self.readers_of(topic) {
             let Some(at) = self.assignments.get(&id) else { continue };
-            let (partition, stage) = (at.partition, at.stage);
-            if partition < cx.topics[topic].partition_count || stage == Stage::Failed {
+            let (partition, state) = (at.partition, at.state());
+            if partition < cx.topics[topic].partition_count || state == State::Failed {
                 continue;
             }
-            let is_waiting = matches!(stage, Stage::AwaitingMetadata(_));
+            let is_waiting = matches!(state, State::AwaitingMetadata(_));
             if !(is_waiting && cx.topics[topic].must_wait_for(Some(partition))) {
                 let topic = Arc::clone(&at.name);
-                self.fail(id, Error::UnknownPartition { topic, partition }, effects);
+                self.fail(cx, id, Error::UnknownPartition { topic, partition }, effects);
             }
         }
     }
@@ -290,18 +291,20 @@ impl Consumers {
         for id in self.readers_of(topic) {
             let Some(at) = self.assignments.get(&id) else { continue };
             let consumer = at.consumer;
-            let position = match (at.stage, self[consumer].config.out_of_range) {
-                (Stage::ResolvingOffset(position), _) => position,
+            if matches!(at.state(), State::AwaitingMetadata(_) | State::Failed) {
+                continue;
+            }
+            let position = match (at.state().unresolved(), self[consumer].config.out_of_range) {
+                (Some(position), _) => position,
                 // No broker has confirmed this offset yet, so it may be meant for the new topic.
-                (Stage::Fetching, _) if !at.offset_confirmed => Position::Offset(at.next_offset),
-                (Stage::Fetching, OutOfRange::Earliest) => Position::Beginning,
-                (Stage::Fetching, OutOfRange::Latest) => Position::End,
-                (Stage::Fetching, OutOfRange::Error) => {
+                (None, _) if !at.offset_confirmed => Position::Offset(at.next_offset),
+                (None, OutOfRange::Earliest) => Position::Beginning,
+                (None, OutOfRange::Latest) => Position::End,
+                (None, OutOfRange::Error) => {
                     let error = Error::TopicRecreated(Arc::clone(&at.name));
-                    self.fail(id, error, effects);
+                    self.fail(cx, id, error, effects);
                     continue;
                 }
-                (Stage::AwaitingMetadata(_) | Stage::Failed, _) => continue,
             };
             cx.counters.positions_moved += u64::from(at.offset_confirmed);
             let Some(at) = self.assignments.get_mut(&id) else { continue };

@@ -38,7 +38,7 @@ impl<T> Engine<T> {
             match retry {
                 Retry::Partition(partition) => producer.wake_queue(cx, partition),
                 Retry::Topic(topic) => cx.on_topic_retry(topic),
-                Retry::Assignment(assignment) => consumers.on_retry(cx, assignment, effects),
+                Retry::Assignment(assignment) => consumers.resume(cx, assignment, effects),
                 Retry::Request(request) => cx.on_request_retry(request, effects),
                 Retry::Member(member) => cx.requests.for_members.push_back((member, None)),
                 Retry::Subscribers(topic) => consumers.look_for_partitions(cx, topic),

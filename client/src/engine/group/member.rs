@@ -233,7 +233,7 @@ impl<T> Member<'_, T> {
             match self.consumers.take(self.cx, self.id, self.effects)? {
                 Taken::Fetched(Fetched::Batch(batch)) if self.is_recreated(batch.assignment) => {
                     let error = Error::TopicRecreated(batch.topic);
-                    self.consumers.fail_damaged(batch.assignment, error, self.effects);
+                    self.consumers.fail_damaged(self.cx, batch.assignment, error, self.effects);
                 }
                 Taken::Fetched(Fetched::Batch(batch)) => return Some(batch),
                 Taken::Fetched(Fetched::Error {
@@ -243,7 +243,12 @@ impl<T> Member<'_, T> {
                     partition,
                 }) => {
                     if self.is_recreated(assignment) {
-                        self.consumers.fail(assignment, Error::TopicRecreated(topic), self.effects);
+                        self.consumers.fail(
+                            self.cx,
+                            assignment,
+                            Error::TopicRecreated(topic),
+                            self.effects,
+                        );
                         continue;
                     }
                     let name = TopicPartition { topic, partition };

@@ -414,7 +414,7 @@ fn fetches_of_many_partitions_are_throttled() {
 }
 
 #[test]
-fn assignment_with_two_pending_retries_is_fetched_once() {
+fn seek_cancels_a_pending_retry_and_the_assignment_is_fetched_once() {
     let mut scene = Scene::with_topic(config(), &[0; 9]);
     let (consumer, assignment, requests) = reading(&mut scene, Position::Offset(Offset(0)));
     scene.refuse(&requests[0], ErrorCode::Overloaded, 20);
@@ -427,6 +427,8 @@ fn assignment_with_two_pending_retries_is_fetched_once() {
     let offset_query = others.pop().unwrap();
     assert_eq!((others.len(), offset_query.header.kind), (8, FrameKind::Offsets));
     scene.refuse(&offset_query, ErrorCode::Overloaded, 40);
+    scene.sleep(35);
+    assert!(scene.requests().is_empty(), "the first backoff must not cut the second one short");
     scene.sleep(30);
     let offset_query = scene.requests().pop().unwrap();
     scene.answer(&offset_query, &offsets(100, 0, 1));
