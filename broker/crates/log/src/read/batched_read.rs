@@ -19,10 +19,12 @@ use super::locate::{ReadableSegment, index_entries_in_memory};
 use super::page_cache::{PageCache, blocks_of};
 use super::partition::{PartitionSelection, Question};
 use super::plan::{Limits, Plan, Stop, Want};
-use super::{PIECE_BYTES, ReadContext, Reads, Target, block_start, first_piece, hand_out};
+use super::{
+    PIECE_BYTES, ReadContext, ReadOutcome, Reads, Target, block_start, first_piece, hand_out,
+};
 use crate::format::blocks;
 use crate::format::pages::IndexEntries;
-use crate::step::{LoadId, LogEvent, Purpose, Read, ReadId, Requester};
+use crate::step::{LoadId, Purpose, Read, ReadId, Requester};
 use crate::store::segment::SealedSegment;
 
 /// Maximum number of disk requests in flight across a log's batched reads, although each read may always have one. The
@@ -44,7 +46,7 @@ pub struct BatchedRead {
     page_bytes: u64,
     stage: Stage,
     /// The blocks that this stage has yet to request, and the requests it has issued. Both are in file order.
-    unordered: VecDeque<Range<u64>>,
+    unsubmitted: VecDeque<Range<u64>>,
     requests: VecDeque<Request>,
     /// Number of the first request in `requests`.
     first_request: usize,
@@ -52,7 +54,7 @@ pub struct BatchedRead {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Receiver {
-    /// The reader of one partition gets [`LogEvent::ReadDone`].
+    /// The reader of one partition gets a [`ReadOutcome::Partition`].
     Reader,
     /// The batches go to the read-ahead cache.
     Load(LoadId),
@@ -76,7 +78,7 @@ enum Stage {
         /// One per disk request.
         reads: VecDeque<PageRead>,
     },
-    Sieving(Box<BatchFilter>, Stop),
+    Filtering(Box<BatchFilter>, Stop),
     /// The only stage of an extent read. It has one disk request.
     Extent {
         positions: Range<u32>,
@@ -125,7 +127,7 @@ impl BatchedRead {
             page_bytes: 0,
             stage: Stage::Loading { pages: vec![None; wants.len()], reads: VecDeque::new() },
             wants,
-            unordered: VecDeque::new(),
+            unsubmitted: VecDeque::new(),
             requests: VecDeque::new(),
             first_request: 0,
         }
@@ -160,7 +162,7 @@ impl BatchedRead {
     }
 
     fn stop_reading(&mut self) {
-        self.unordered.clear();
+        self.unsubmitted.clear();
         for request in &mut self.requests {
             request.is_needed = false;
         }
@@ -195,7 +197,7 @@ impl BatchedRead {
 
             // Merge this page into the previous read if their blocks touch, unless that would grow the read beyond
             // `READ_BYTES_MAX`.
-            if let Some((previous, read)) = self.unordered.back_mut().zip(reads.back_mut())
+            if let Some((previous, read)) = self.unsubmitted.back_mut().zip(reads.back_mut())
                 && blocks.start <= previous.end
                 && blocks.end <= previous.end.max(previous.start + READ_BYTES_MAX)
             {
@@ -203,11 +205,11 @@ impl BatchedRead {
                 read.numbers.end = number + 1;
                 read.wants.end = at + 1;
             } else {
-                self.unordered.push_back(blocks);
+                self.unsubmitted.push_back(blocks);
                 reads.push_back(PageRead { numbers: number..number + 1, wants: at..at + 1 });
             }
         }
-        self.page_bytes = self.unordered.iter().map(|blocks| blocks.end - blocks.start).sum();
+        self.page_bytes = self.unsubmitted.iter().map(|blocks| blocks.end - blocks.start).sum();
     }
 
     /// Finishes the page loading stage. A requested range whose page is damaged has no index entries, and so gets no
@@ -227,7 +229,7 @@ impl BatchedRead {
         for page in pages.iter().flatten() {
             cx.io.memory.release(page.slot);
         }
-        self.unordered = plan.blocks();
+        self.unsubmitted = plan.blocks();
 
         // The plan's sizes are only estimates, so the blocks may hold more batches than planned. Let a load keep the
         // surplus, because it would otherwise have to read those blocks again.
@@ -238,7 +240,7 @@ impl BatchedRead {
         }
         let stop = plan.stop;
         let filter = BatchFilter::new(cx.common.config.lane, nonce, &self.wants, plan, bytes_max);
-        self.stage = Stage::Sieving(Box::new(filter), stop);
+        self.stage = Stage::Filtering(Box::new(filter), stop);
     }
 
     /// Processes the completed disk requests, up to the first one still in flight.
@@ -256,7 +258,7 @@ impl BatchedRead {
                         self.take_pages(cx, cache, read.wants);
                     }
                 }
-                Stage::Sieving(filter, _) => {
+                Stage::Filtering(filter, _) => {
                     // After a failed read, or once the batch filter is full or finished, no later block is useful. The
                     // batches found so far are kept.
                     if !is_usable || filter.feed(cx.io.memory, request.part) != Halt::NeedsNextPart
@@ -279,15 +281,15 @@ impl BatchedRead {
         let mut submitted_bytes: u64 = self.requests.iter().map(|request| request.part.bytes).sum();
         while self.requests.len() < requests_max
             && submitted_bytes < self.window_bytes()
-            && let Some(blocks) = self.unordered.pop_front()
+            && let Some(blocks) = self.unsubmitted.pop_front()
         {
             let position = blocks.start;
             let end = match self.stage {
                 Stage::Loading { .. } | Stage::Extent { .. } => blocks.end,
-                Stage::Sieving(..) => blocks.end.min(position + PIECE_BYTES),
+                Stage::Filtering(..) => blocks.end.min(position + PIECE_BYTES),
             };
             if end < blocks.end {
-                self.unordered.push_front(end..blocks.end);
+                self.unsubmitted.push_front(end..blocks.end);
             }
 
             let bytes = end - position;
@@ -346,7 +348,7 @@ impl Reads {
             limits: Limits::of(positions.end - positions.start),
             page_bytes: 0,
             stage: Stage::Extent { positions, found: None },
-            unordered: VecDeque::from([in_blocks]),
+            unsubmitted: VecDeque::from([in_blocks]),
             requests: VecDeque::new(),
             first_request: 0,
         };
@@ -390,7 +392,7 @@ impl Reads {
         }
         // This stage has nothing left to read. If it was loading index pages, `plan` now lists the blocks that hold the
         // batches. In the other stages `plan` does nothing.
-        if batched_read.requests.is_empty() && batched_read.unordered.is_empty() {
+        if batched_read.requests.is_empty() && batched_read.unsubmitted.is_empty() {
             batched_read.plan(cx);
         }
         if is_wanted && batched_read.receiver != Receiver::Canceled {
@@ -403,16 +405,12 @@ impl Reads {
         self.announce_room(cx.common);
         let (filter, stop) = match batched_read.stage {
             Stage::Loading { .. } => unreachable!("the plan follows the last page"),
-            Stage::Sieving(filter, stop) => (filter, stop),
+            Stage::Filtering(filter, stop) => (filter, stop),
             Stage::Extent { .. } if batched_read.receiver == Receiver::Canceled => return,
             Stage::Extent { found, .. } => {
                 let answer = found.map_or(Read::Failed, |piece| Read::Ready { bytes: piece.len });
-                let done = LogEvent::ReadDone {
-                    read: batched_read.id,
-                    answer,
-                    pieces: Vec::from_iter(found),
-                };
-                return cx.common.events.push_back(done);
+                let (read, pieces) = (batched_read.id, Vec::from_iter(found));
+                return self.outcomes.push_back(ReadOutcome::Partition { read, answer, pieces });
             }
         };
 
@@ -477,6 +475,6 @@ impl Reads {
                 );
             }
         };
-        cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
+        self.outcomes.push_back(ReadOutcome::Partition { read, answer, pieces });
     }
 }

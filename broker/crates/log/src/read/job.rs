@@ -225,13 +225,8 @@ impl Reads {
     }
 
     /// Called when one of a read's disk requests completes.
-    pub fn on_done(
-        &mut self,
-        cx: &mut ReadContext<'_, '_>,
-        read: ReadId,
-        done: &DiskDone,
-    ) -> Option<ReadOutcome> {
-        let at = self.jobs.iter().position(|job| job.id == read)?;
+    pub fn on_done(&mut self, cx: &mut ReadContext<'_, '_>, read: ReadId, done: &DiskDone) {
+        let Some(at) = self.jobs.iter().position(|job| job.id == read) else { return };
         let job = &mut self.jobs[at];
         if job.is_canceled || job.requester.has_left() || cx.is_closing {
             return self.finish_failed(cx, at);
@@ -240,16 +235,14 @@ impl Reads {
         if matches!(done, DiskDone::Failed(_)) {
             if !std::mem::replace(&mut job.is_retried, true) {
                 let FilePart { position, bytes, .. } = job.part;
-                self.submit_part(cx, at, position, bytes);
-                return None;
+                return self.submit_part(cx, at, position, bytes);
             }
             return self.on_unreadable_part(cx, at);
         }
         job.is_retried = false;
 
         if job.needs_index {
-            self.on_index_read(cx, at);
-            return None;
+            return self.on_index_read(cx, at);
         }
 
         match &mut job.target {
@@ -262,22 +255,18 @@ impl Reads {
                         let bytes = pieces.iter().map(|piece| piece.len).sum();
                         self.finish_partition(cx, at, Read::Ready { bytes });
                     }
-                    Progress::Ended(end) => return self.on_verdict(cx, at, end),
+                    Progress::Ended(end) => self.on_verdict(cx, at, end),
                 }
-                None
             }
             Target::Lane(selection) => {
                 match job.cursor.feed(selection, cx.io.memory, job.part, &mut job.pieces) {
-                    Progress::More => {
-                        self.submit_next_part(cx, at);
-                        None
-                    }
+                    Progress::More => self.submit_next_part(cx, at),
                     Progress::Ready => {
                         let from = selection.from();
                         let end = job.cursor.next_lsn();
                         let bytes = job.pieces.iter().map(|piece| piece.len).sum();
                         self.remember_end(at, from);
-                        self.finish_lane(cx, at, LaneRead::Ready { end, bytes })
+                        self.finish_lane(cx, at, LaneRead::Ready { end, bytes });
                     }
                     Progress::Ended(lsn) => self.on_unreadable_entry(cx, at, lsn),
                 }
@@ -288,12 +277,7 @@ impl Reads {
     /// Called when a lane read could not find an entry. The lane's index page is sparse, so a damaged header may hide
     /// an entry that consumers can still reach through a partition's index page. Search those pages too, so that an
     /// upload or a repair does not give up on a readable entry.
-    fn on_unreadable_entry(
-        &mut self,
-        cx: &mut ReadContext<'_, '_>,
-        at: usize,
-        lsn: Lsn,
-    ) -> Option<ReadOutcome> {
+    fn on_unreadable_entry(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, lsn: Lsn) {
         let job = &mut self.jobs[at];
         let sealed = cx.segments.find_sealed(job.segment.sequence);
         let has_more_index_entries = sealed.is_some_and(|sealed| sealed.index.is_none())
@@ -302,40 +286,33 @@ impl Reads {
         if has_more_index_entries && is_hidden && !job.target.is_scrub() {
             job.index_search = IndexSearch::AllPages { next_page: 0, best: None };
             job.needs_index = true;
-            self.begin(cx, at);
-            return None;
+            return self.begin(cx, at);
         }
-        self.finish_lane(cx, at, LaneRead::Unreadable { lsn, is_device_error: false })
+        self.finish_lane(cx, at, LaneRead::Unreadable { lsn, is_device_error: false });
     }
 
     /// Called when the device has failed twice to read part of the file.
-    fn on_unreadable_part(
-        &mut self,
-        cx: &mut ReadContext<'_, '_>,
-        at: usize,
-    ) -> Option<ReadOutcome> {
+    fn on_unreadable_part(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &mut self.jobs[at];
         match &job.target {
             Target::Index(filter) => {
                 let answer = filter.skip_nothing();
                 self.finish_lookup(cx, at, answer);
-                None
             }
             // Only the index page is unreadable, so scan from the segment's first write group instead.
             _ if job.needs_index => {
                 job.is_retried = false;
                 self.start_at(cx, at, None);
-                None
             }
             Target::Partition(_) => {
                 // Report the read error as damage, so that the data can be repaired from another replica.
                 let sequence = job.segment.sequence;
                 self.finish_failed(cx, at);
-                Some(ReadOutcome::Damage { sequence })
+                self.outcomes.push_back(ReadOutcome::Damage { sequence });
             }
             Target::Lane(selection) => {
                 let lsn = selection.on_end(job.cursor.next_lsn());
-                self.finish_lane(cx, at, LaneRead::Unreadable { lsn, is_device_error: true })
+                self.finish_lane(cx, at, LaneRead::Unreadable { lsn, is_device_error: true });
             }
         }
     }
@@ -382,12 +359,7 @@ impl Reads {
     }
 
     /// Called when a single-partition read ends with a search result or at unreadable offsets.
-    fn on_verdict(
-        &mut self,
-        cx: &mut ReadContext<'_, '_>,
-        at: usize,
-        end: Verdict,
-    ) -> Option<ReadOutcome> {
+    fn on_verdict(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, end: Verdict) {
         let Job { segment, target: Target::Partition(selection), .. } = &self.jobs[at] else {
             unreachable!("only a read of a partition looks for records");
         };
@@ -399,7 +371,7 @@ impl Reads {
             Verdict::Corrupt { to } => {
                 let to = to.map_or(end_offset, |to| to.min(end_offset));
                 self.finish_partition(cx, at, Read::Corrupt { from, to });
-                return Some(ReadOutcome::Damage { sequence });
+                self.outcomes.push_back(ReadOutcome::Damage { sequence });
             }
             Verdict::MarkedLost { to } => {
                 let to = to.min(end_offset);
@@ -413,8 +385,7 @@ impl Reads {
                 let partition = cx.partitions.get(selection.partition());
                 // The next segment may have been evicted by now. The caller retries, and then searches the bucket.
                 if partition.is_some_and(|partition| partition.is_in_bucket(from)) {
-                    self.finish_lookup(cx, at, Lookup::Busy);
-                    return None;
+                    return self.finish_lookup(cx, at, Lookup::Busy);
                 }
                 match partition.and_then(|partition| {
                     locate_time(cx.segments, partition, from.max(partition.log_start), time, lsn)
@@ -449,16 +420,14 @@ impl Reads {
                 );
             }
         }
-        None
     }
 
-    fn finish_failed(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) -> Option<ReadOutcome> {
+    fn finish_failed(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         match self.jobs[at].target {
-            Target::Lane(_) => return self.finish_lane(cx, at, LaneRead::Failed),
+            Target::Lane(_) => self.finish_lane(cx, at, LaneRead::Failed),
             Target::Partition(_) => self.finish_partition(cx, at, Read::Failed),
             Target::Index(_) => self.finish_lookup(cx, at, Lookup::Failed),
         }
-        None
     }
 
     fn finish_partition(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, answer: Read) {
@@ -479,7 +448,11 @@ impl Reads {
         if let Read::Corrupt { .. } | Read::MarkedLost { .. } = answer {
             cx.common.counters.reads_corrupt += 1;
         }
-        cx.common.events.push_back(LogEvent::ReadDone { read: job.id, answer, pieces: job.pieces });
+        self.outcomes.push_back(ReadOutcome::Partition {
+            read: job.id,
+            answer,
+            pieces: job.pieces,
+        });
     }
 
     fn finish_lookup(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, answer: Lookup) {
@@ -488,14 +461,9 @@ impl Reads {
         }
     }
 
-    fn finish_lane(
-        &mut self,
-        cx: &mut ReadContext<'_, '_>,
-        at: usize,
-        answer: LaneRead,
-    ) -> Option<ReadOutcome> {
-        let mut job = self.remove(cx, at)?;
-        let Target::Lane(selection) = &job.target else { return None };
+    fn finish_lane(&mut self, cx: &mut ReadContext<'_, '_>, at: usize, answer: LaneRead) {
+        let Some(mut job) = self.remove(cx, at) else { return };
+        let Target::Lane(selection) = &job.target else { return };
         if !matches!(answer, LaneRead::Ready { .. }) {
             release_all(cx.io.memory, &mut job.pieces);
         }
@@ -503,7 +471,7 @@ impl Reads {
             cx.common.counters.reads_corrupt += 1;
         }
         let (read, from, pieces) = (job.id, selection.from(), job.pieces);
-        Some(ReadOutcome::Lane { read, from, answer, pieces })
+        self.outcomes.push_back(ReadOutcome::Lane { read, from, answer, pieces });
     }
 
     /// Removes a finished read. Returns `None` if it was canceled.

@@ -35,6 +35,7 @@ mod read_ahead;
 mod seek;
 mod timestamps;
 
+use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
 use batched_read::{BatchedRead, Receiver};
@@ -129,12 +130,14 @@ struct ReadEnd {
     bookmark: Bookmark,
 }
 
-/// What has to happen after a read finishes.
+/// The result of a disk read. The log passes it to the component that is waiting for that read.
 #[derive(Debug)]
 pub enum ReadOutcome {
-    /// A single-partition read hit damage in this segment. The corrupt entry has not been identified yet.
+    /// A read of one partition has finished.
+    Partition { read: ReadId, answer: Read, pieces: Vec<Piece> },
+    /// A read of one partition hit damage in this segment. The corrupt entry has not been identified yet.
     Damage { sequence: u64 },
-    /// A lane read has a result.
+    /// A read of the whole lane has finished.
     Lane { read: ReadId, from: Lsn, answer: LaneRead, pieces: Vec<Piece> },
 }
 
@@ -155,6 +158,8 @@ pub struct ReadContext<'a, 'i> {
 pub struct Reads {
     jobs: Vec<Job>,
     batched_reads: Vec<BatchedRead>,
+    /// Results that the log has not collected yet. It does so within the same step.
+    outcomes: VecDeque<ReadOutcome>,
     issued: u64,
     /// Whether a read was rejected because too many were waiting. [`LogEvent::ReadRoom`] is sent when one of them
     /// finishes.
@@ -182,6 +187,10 @@ impl Reads {
     fn count(&self) -> usize {
         self.jobs.len()
             + self.batched_reads.iter().filter(|batched_read| !batched_read.is_of_load()).count()
+    }
+
+    pub fn take_outcome(&mut self) -> Option<ReadOutcome> {
+        self.outcomes.pop_front()
     }
 
     pub fn read_ahead(&self) -> &ReadAheadCache {

@@ -79,7 +79,10 @@ impl Log {
             return bucket_reads.read(&mut cx, partition, offset, bytes_max, pieces);
         }
         let (reads, _, mut cx) = self.reading(io);
-        reads.read_partition(&mut cx, at, offset, bytes_max, pieces)
+        let answer = reads.read_partition(&mut cx, at, offset, bytes_max, pieces);
+        // A disk read fails without waiting if its client has already left.
+        self.deliver_reads(io);
+        answer
     }
 
     /// The file position at which a batch's entry begins in its segment. The batch must have been read in this step.
@@ -101,7 +104,9 @@ impl Log {
             return None;
         }
         let (reads, _, mut cx) = self.reading(io);
-        Some(reads.read_extent(&mut cx, partition, offset, positions))
+        let answer = reads.read_extent(&mut cx, partition, offset, positions);
+        self.deliver_reads(io);
+        Some(answer)
     }
 
     /// Where a fetch must [load](Self::load) the batch with this offset from. Returns `None` if [`Self::read`] can
@@ -297,37 +302,48 @@ impl Log {
         batched_read_request: Option<usize>,
         done: &DiskDone,
     ) {
-        let (reads, compactor, mut cx) = self.reading(io);
-        let outcome = match batched_read_request {
-            Some(number) => {
-                reads.on_batched_read_done(&mut cx, read, number, done);
-                None
-            }
+        let (reads, _, mut cx) = self.reading(io);
+        match batched_read_request {
+            Some(number) => reads.on_batched_read_done(&mut cx, read, number, done),
             None => reads.on_done(&mut cx, read, done),
-        };
-
-        // A finished read has just queued its result as an event for the shard. If the compactor issued the read, take
-        // that event back and give it to the compactor's scan.
-        let is_answer = |event: &mut LogEvent| matches!(event, LogEvent::ReadDone { read: answered, .. } if *answered == read);
-        if let Some(scan) = compactor.reader(read)
-            && let Some(LogEvent::ReadDone { answer, pieces, .. }) =
-                cx.common.events.pop_back_if(is_answer)
-        {
-            scan.on_read(&mut cx, answer, pieces);
         }
-        if cx.tail.housekeeping.tier.is_some() {
-            refuse_if_evicted(&mut cx, read);
-        }
+        self.deliver_reads(io);
+    }
 
-        match outcome {
-            None => {}
-            Some(ReadOutcome::Damage { sequence }) => {
-                self.damage.locate(&self.common, &self.segments, &self.tail, sequence);
-            }
-            Some(ReadOutcome::Lane { read, from, answer, pieces }) => {
-                self.on_lane_read(io, read, from, answer, pieces);
+    /// Passes the results of the finished disk reads to the components that are waiting for them.
+    fn deliver_reads(&mut self, io: &mut Io<'_>) {
+        while let Some(outcome) = self.reads.take_outcome() {
+            match outcome {
+                ReadOutcome::Partition { read, answer, pieces } => {
+                    self.on_partition_read(io, read, answer, pieces);
+                }
+                ReadOutcome::Damage { sequence } => {
+                    self.damage.locate(&self.common, &self.segments, &self.tail, sequence);
+                }
+                ReadOutcome::Lane { read, from, answer, pieces } => {
+                    self.on_lane_read(io, read, from, answer, pieces);
+                }
             }
         }
+    }
+
+    /// Passes the result of a partition read to its reader: the compactor or the shard.
+    fn on_partition_read(
+        &mut self,
+        io: &mut Io<'_>,
+        read: ReadId,
+        mut answer: Read,
+        mut pieces: Vec<Piece>,
+    ) {
+        let (_, compactor, mut cx) = self.reading(io);
+        if let Some(scan) = compactor.reader(read) {
+            return scan.on_read(&mut cx, answer, pieces);
+        }
+        if cx.tail.housekeeping.tier.is_some() && has_evicted_transaction(&cx, &pieces) {
+            answer = Read::Failed;
+            pieces.drain(..).for_each(|piece| cx.io.memory.release(piece.slot));
+        }
+        cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
     }
 
     pub(crate) fn advance_bucket_reads(&mut self, now: Monotonic) {
@@ -375,26 +391,17 @@ impl Log {
     }
 }
 
-/// Fails a read if it contains transactional batches that were evicted while the read waited for the disk. The lane may
-/// have dropped the aborted ranges for those batches by now, so the reader has to read the batches again from the
-/// bucket, which still has the ranges.
-fn refuse_if_evicted(cx: &mut ReadContext<'_, '_>, id: ReadId) {
-    for event in &mut cx.common.events {
-        let LogEvent::ReadDone { read, answer, pieces } = event else { continue };
-        // A batch below the announced local start counts as evicted, because the latest lane checkpoint has moved it to
-        // the bucket.
-        let is_evicted = |(header, entry): (EntryHeader, &[u8])| {
-            let partition = cx.partitions.get(header.partition);
-            BatchFlags::of(&entry[ENTRY_HEADER_BYTES..]).is_transactional()
-                && partition
-                    .is_some_and(|partition| header.base_offset < partition.local_start_announced)
-        };
-
-        if *read == id
-            && pieces.iter().flat_map(|piece| entries(cx.io.memory.piece(*piece))).any(is_evicted)
-        {
-            *answer = Read::Failed;
-            pieces.drain(..).for_each(|piece| cx.io.memory.release(piece.slot));
-        }
-    }
+/// Whether a read contains transactional batches that were evicted while it waited for the disk. The lane may have
+/// dropped the aborted ranges for those batches by now, so the reader has to read them again from the bucket, which still
+/// has the ranges.
+fn has_evicted_transaction(cx: &ReadContext<'_, '_>, pieces: &[Piece]) -> bool {
+    // A batch below the announced local start counts as evicted, because the latest lane checkpoint has moved it to the
+    // bucket.
+    let is_evicted = |(header, entry): (EntryHeader, &[u8])| {
+        let partition = cx.partitions.get(header.partition);
+        BatchFlags::of(&entry[ENTRY_HEADER_BYTES..]).is_transactional()
+            && partition
+                .is_some_and(|partition| header.base_offset < partition.local_start_announced)
+    };
+    pieces.iter().flat_map(|piece| entries(cx.io.memory.piece(*piece))).any(is_evicted)
 }
