@@ -85,11 +85,11 @@ use state::starts::PendingStarts;
 use state::tail::Tail;
 pub use state::transactions::{AtomicRetry, Transactions};
 pub use step::{
-    AppendError, Appended, Body, BucketAccess, ColdSource, Compaction, CopyError, FlushMethod, Io,
-    LaneRead, LoadId, Located, LogConfig, LogCounters, LogEvent, LogFailure, LogSettings, LogSpace,
-    Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, OpIds, PartitionBounds, PartitionBytes,
-    ProducerInfo, Read, ReadId, RecoveryReport, RepairRequest, Replayed, Requester, Retention,
-    Thinning, Tiering,
+    AppendError, Appended, Body, BucketAccess, ColdSource, Compaction, CopyError, Disk, DiskJob,
+    FlushMethod, Io, LaneRead, LoadId, Located, LogConfig, LogCounters, LogEvent, LogFailure,
+    LogSettings, LogSpace, Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, OpIds,
+    PartitionBounds, PartitionBytes, ProducerInfo, Read, ReadId, RecoveryReport, RepairRequest,
+    Replayed, Requester, Retention, Thinning, Tiering,
 };
 use step::{Common, Lifecycle, Ticks};
 use store::manifest::ManifestFile;

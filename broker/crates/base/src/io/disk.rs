@@ -26,6 +26,14 @@ pub struct DiskPath {
     pub relative: Box<str>,
 }
 
+impl DiskPath {
+    /// The file with this name inside this folder.
+    #[must_use]
+    pub fn join(&self, name: &str) -> Self {
+        Self { directory: self.directory, relative: format!("{}/{name}", self.relative).into() }
+    }
+}
+
 /// Collects the I/O requests of one step of a shard.
 pub trait DiskQueue {
     fn push_disk_request(&mut self, op: OpId, request: DiskRequest);

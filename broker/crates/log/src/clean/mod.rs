@@ -361,7 +361,7 @@ impl Cleaner {
         common: &mut Common,
         io: &mut Io<'_>,
         preparer: &mut Preparer,
-        done: &DiskDone,
+        done: DiskDone,
     ) {
         let Some(spare) = self.removals.on_done(common, io, done) else { return };
         // During an erasure, discard the file instead of reusing it, because a reused file keeps its old bytes.

@@ -4,35 +4,18 @@
 //! | --- | --- |
 //! | one of several replicas | ends before the lost file. The replica may have acknowledged any later entry, so it does not count in any election |
 //! | the only replica | refuses to start |
-//! | the only replica, with [`LogConfig::accepts_lost_files`](crate::LogConfig) | continues. The lost entries count as corrupt |
+//! | the only replica, with `LogConfig::accepts_lost_files` | continues. The lost entries count as corrupt |
 
 use corelog_protocol::ids::Lsn;
 
+use super::FoundSegment;
 use super::decide::{Found, RecoveryDecision};
 use super::decide_replica::UNBOUNDED;
-use super::{FoundSegment, Recovery, RecoveryContext, Step};
+use super::survey::Survey;
 use crate::format::WRITE_GROUPS_START;
-use crate::step::{LossKind, LostFile};
+use crate::step::{LogConfig, LossKind, LostFile};
 
-impl Recovery {
-    /// The first file that this recovery has found to be lost.
-    pub fn lost_file(&self) -> Option<LostFile> {
-        self.lost_file
-    }
-
-    /// Called when a segment has no header of this log. Sets it aside and continues with the next one.
-    pub(super) fn on_unusable(
-        &mut self,
-        cx: &mut RecoveryContext<'_, '_>,
-        at: usize,
-        kind: LossKind,
-    ) {
-        let segment = self.segments.remove(at);
-        self.lost_file.get_or_insert(LostFile { sequence: segment.sequence, kind });
-        self.unusable.push(segment);
-        self.request_step(cx, Step::Open(at));
-    }
-
+impl Survey {
     /// Looks for listed segments without a file. Called while truncated and replaced segments are still in the list.
     pub(super) fn find_missing_files(&mut self) {
         let sequences = |segment: &FoundSegment| {
@@ -49,8 +32,8 @@ impl Recovery {
 
     /// Whether this segment comes after a lost one, in which case a replica must not use it. The lost segment's header
     /// may have recorded a truncation, so it is unknown which of the earlier entries this segment continues.
-    pub(super) fn is_behind_lost_file(&self, cx: &RecoveryContext<'_, '_>, at: usize) -> bool {
-        cx.common.config.replicated
+    pub(super) fn is_behind_lost_file(&self, config: &LogConfig, at: usize) -> bool {
+        config.replicated
             && self.lost_file.is_some_and(|lost| lost.sequence < self.segments[at].sequence)
     }
 
@@ -116,7 +99,7 @@ impl Recovery {
         let sequence = self.manifest.oldest_sequence()?;
         // The segment is not found if a snapshot or a truncation has invalidated it.
         let oldest = self.segments.iter().position(|segment| segment.sequence == sequence)?;
-        let first = self.survey.write_groups.iter().find(|found| found.segment >= oldest);
+        let first = self.write_groups.iter().find(|found| found.segment >= oldest);
 
         // The oldest segment is a stale copy if all of these hold:
         // - The first readable write group is in a later segment.
@@ -126,8 +109,7 @@ impl Recovery {
             found.segment > oldest && found.write_group.first_lsn > self.manifest.first_lsn
         };
         if first.is_some_and(begins_later)
-            && self.manifest.durable_end.min(self.survey.void_from[oldest])
-                > self.manifest.first_lsn
+            && self.manifest.durable_end.min(self.void_from[oldest]) > self.manifest.first_lsn
             && !self.segments[oldest].has_unreadable_tail
         {
             return Some(LostFile { sequence, kind: LossKind::Outdated });
@@ -144,7 +126,7 @@ impl Recovery {
     /// because a missing range in the middle is detected anyway, and then repaired or truncated.
     fn outdated_segment_of_replica(&self) -> Option<usize> {
         let at = self.attested_segment()?;
-        self.is_short(self.manifest.durable_end.min(self.survey.void_from[at])).then_some(at)
+        self.is_short(self.manifest.durable_end.min(self.void_from[at])).then_some(at)
     }
 
     /// Finds a stale copy of a segment in a single-replica lane: a segment whose last durable write groups are entirely
@@ -184,8 +166,8 @@ impl Recovery {
 
     /// Segment, position and LSNs of the write groups that no later segment has superseded.
     fn valid_write_groups(&self) -> impl Iterator<Item = (usize, u64, std::ops::Range<Lsn>)> {
-        self.survey.write_groups.iter().filter_map(|Found { segment, write_group }| {
-            let limit = self.survey.void_from[*segment];
+        self.write_groups.iter().filter_map(|Found { segment, write_group }| {
+            let limit = self.void_from[*segment];
             let lsns = write_group.first_lsn..write_group.end_lsn.min(limit);
             (write_group.first_lsn <= limit).then_some((*segment, write_group.position, lsns))
         })

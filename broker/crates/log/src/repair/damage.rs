@@ -232,7 +232,7 @@ impl Damage {
         &mut self,
         cx: &mut RepairContext<'_, '_>,
         tail: &Tail,
-        done: &DiskDone,
+        done: DiskDone,
         is_closing: bool,
     ) {
         let Some(mut repair) = self.repair.take() else { return };

@@ -1,13 +1,13 @@
 //! Drives a repair, advancing on each disk completion or response from another replica.
 //!
 //! ```text
-//! Scanning ─ Reading the damaged range ─ Waiting, for each missing entry ─ Writing ─ Flushing
-//!    ▲───────────────────────────────────────────────────────────────────────────────────┘
+//! Scanning ─ Reading the damaged range ─ Waiting, for each missing entry ─ Writing
+//!    ▲─────────────────────────────────────────────────────────────────────┘
 //! ```
 //! The repair is finished when a scan reaches the end of the segment, or a range cannot be rebuilt.
 
 use corelog_base::io::disk::{DiskDone, DiskRequest};
-use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::limits::{BLOCK_BYTES, FRAME_BYTES_HARD};
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Epoch, Lsn};
@@ -17,11 +17,9 @@ use super::{Outcome, Repair, RepairContext, Stage};
 use crate::format::{WRITE_GROUPS_START, blocks};
 use crate::recover::scan::Item;
 use crate::state::epochs::Epochs;
-use crate::step::{LogEvent, LogFailure, Purpose};
-use crate::store::part_reader::PartStep;
+use crate::step::{Disk, LogEvent, LogFailure, Purpose};
+use crate::store::part_reader::{Part, SCAN_BYTES, read_part};
 
-/// Bytes of a segment that one step scans.
-const PIECE_BYTES: u64 = 256 << 10;
 /// Largest range that is rebuilt in one go, in bytes.
 const RANGE_BYTES_MAX: u64 = FRAME_BYTES_HARD as u64 + (1 << 20);
 /// Bytes that are searched for readable entries if the end of a segment is missing.
@@ -33,58 +31,59 @@ impl Repair {
         self.stage = Stage::Scanning;
         let end = blocks(self.target.end_position);
         match self.scanner.wants().filter(|_| !self.finder.is_done()) {
-            Some(position) => self.read(cx, position, PIECE_BYTES.min(end - position)),
+            Some(position) => self.read(cx, position, SCAN_BYTES.min(end - position)),
             None => self.on_scanned(cx),
         }
     }
 
     fn read(&mut self, cx: &mut RepairContext<'_, '_>, position: u64, bytes: u64) {
         let file = self.target.file;
-        let request = self.reader.read(cx.io.memory, file, position, bytes, bytes);
-        cx.common.request(cx.io, Purpose::Repair, request);
+        self.job.start(cx.common, cx.io, Purpose::Repair, async move |disk| {
+            Ok(Some(read_part(&disk, file, position, bytes).await))
+        });
+    }
+
+    /// Overwrites a range with the start of `slot`, which the disk request takes over.
+    fn write(&mut self, cx: &mut RepairContext<'_, '_>, position: u64, slot: Slot, len: u32) {
+        self.stage = Stage::Writing;
+        let file = self.target.file;
+        self.job.start(cx.common, cx.io, Purpose::Repair, async move |disk: Disk| {
+            disk.run(DiskRequest::Write { file, position, slot, len }).await?;
+            disk.fsync(file).await.or(Err(LogFailure::Flush))?;
+            Ok(None)
+        });
     }
 
     /// Called when the in-flight disk request completes.
-    pub fn on_done(&mut self, cx: &mut RepairContext<'_, '_>, done: &DiskDone) {
-        let has_failed = matches!(done, DiskDone::Failed(_));
-        match self.stage {
-            _ if self.is_abandoned => self.stage = Stage::Over(Outcome::Abandoned),
-            Stage::Scanning | Stage::Reading => self.on_read(cx, has_failed),
-            Stage::Writing | Stage::Flushing if has_failed => {
-                let is_write = self.stage == Stage::Writing;
-                cx.common.fail(if is_write { LogFailure::Write } else { LogFailure::Flush });
-                self.stage = Stage::Over(Outcome::Abandoned);
-            }
-            Stage::Writing => {
-                self.stage = Stage::Flushing;
-                let file = self.target.file;
-                cx.common.request(cx.io, Purpose::Repair, DiskRequest::Flush { file });
-            }
-            Stage::Flushing => {
+    pub fn on_done(&mut self, cx: &mut RepairContext<'_, '_>, done: DiskDone) {
+        if self.is_abandoned {
+            self.job.cancel(cx.io.memory);
+        }
+        match self.job.on_done(cx.common, cx.io, done) {
+            Some(Some(part)) => self.on_read(cx, &part),
+            Some(None) => {
                 self.counts.rewritten += 1;
                 self.scan_on(cx);
             }
-            Stage::Waiting | Stage::Over(_) => unreachable!("no request is in flight then"),
+            None if self.job.is_running() => {}
+            None => self.stage = Stage::Over(Outcome::Abandoned),
         }
     }
 
-    fn on_read(&mut self, cx: &mut RepairContext<'_, '_>, has_failed: bool) {
+    fn on_read(&mut self, cx: &mut RepairContext<'_, '_>, part: &Part) {
         // Unreadable blocks count as missing. The device may remap them when they are rewritten.
-        let (step, bad_block) = self.reader.on_done(cx.io.memory, self.target.file, has_failed);
-        self.bad_blocks.extend(bad_block);
-        match step {
-            PartStep::Retry => return self.read(cx, self.reader.position(), self.reader.bytes()),
-            PartStep::Block(request) => return cx.common.request(cx.io, Purpose::Repair, request),
-            PartStep::Complete => {}
-        }
+        self.bad_blocks.extend(&part.bad_blocks);
         if self.stage == Stage::Reading {
+            // The repair may wait a long time for another replica, so the range counts against the shard's memory.
+            if let Some(earlier) = self.old.replace(cx.io.memory.copy_in(&part.bytes)) {
+                cx.io.memory.release(earlier.slot);
+            }
             return self.rebuild_write_group(cx);
         }
 
         // The finder detects a write group that is damaged or does not continue the previous one.
         let finder = &mut self.finder;
-        let part = self.reader.part(cx.io.memory);
-        self.scanner.feed(self.reader.position(), part, &mut |item| {
+        self.scanner.feed(part.position, &part.bytes, &mut |item| {
             if let Item::End(write_group) = item {
                 finder.on_write_group(&write_group);
             }
@@ -134,23 +133,19 @@ impl Repair {
     fn write_zeros(&mut self, cx: &mut RepairContext<'_, '_>, at: usize) {
         let position = self.bad_blocks.swap_remove(at);
         self.bad_blocks.retain(|block| *block != position);
-        self.stage = Stage::Writing;
-        let slot = cx.io.memory.allocate(BLOCK_BYTES);
-        cx.io.memory.bytes_mut(slot)[..BLOCK_BYTES].fill(0);
-        let file = self.target.file;
-        let len = BLOCK_BYTES as u32;
-        cx.common.request(cx.io, Purpose::Repair, DiskRequest::Write { file, position, slot, len });
+        let zeros = cx.io.memory.copy_in(&[0; BLOCK_BYTES]);
+        self.write(cx, position, zeros.slot, zeros.len);
     }
 
     /// Rebuilds the range as far as possible. Then requests the next missing entry, or writes the write group.
     fn rebuild_write_group(&mut self, cx: &mut RepairContext<'_, '_>) {
         self.missing_entry = None;
-        let new = self.room_to_write(cx.io.memory, self.reader.bytes());
-        let (Some(old), Some(rebuild)) = (self.reader.slot(), &mut self.rebuild) else { return };
-        let (source, target) = cx.io.memory.pair(old, new);
-        let source = &source[..self.reader.bytes() as usize];
+        let Some(old) = self.old else { return };
+        let new = self.room_to_write(cx.io.memory, old.len.into());
+        let Some(rebuild) = &mut self.rebuild else { return };
+        let (source, target) = cx.io.memory.pair(old.slot, new);
 
-        match rebuild.advance(source, &mut target[..self.new_bytes as usize]) {
+        match rebuild.advance(&source[old.range()], &mut target[..self.new_bytes as usize]) {
             // Recovery found this damage (`is_missing_range`), so the log serves no entry beyond it, not even the ones
             // repaired so far. Another replica may need those for its own repair. So stop here, and continue after the
             // log has been reopened.
@@ -167,8 +162,6 @@ impl Repair {
             }
             Next::Wrong => self.give_up(),
             Next::Whole { bytes } => {
-                self.stage = Stage::Writing;
-                let file = self.target.file;
                 let position = rebuild.position();
                 self.finder.go_on_behind(rebuild, bytes);
                 self.scanner.go_on_at(position + bytes, rebuild.end());
@@ -181,8 +174,7 @@ impl Repair {
                 cx.reads.forget_positions(cx.io.memory, self.target.sequence);
                 let written = position..position + bytes;
                 self.bad_blocks.retain(|block| !written.contains(block));
-                let request = DiskRequest::Write { file, position, slot: new, len: bytes as u32 };
-                cx.common.request(cx.io, Purpose::Repair, request);
+                self.write(cx, position, new, bytes as u32);
             }
         }
     }
@@ -210,7 +202,7 @@ impl Repair {
     /// Called when another replica has only the header of the missing entry. The repair continues if that header
     /// confirms where the entry starts in this replica's file.
     pub fn offer_header(&mut self, cx: &mut RepairContext<'_, '_>, header: &EntryHeader) {
-        let old = self.reader.part(cx.io.memory);
+        let old = self.old.map_or(&[][..], |old| cx.io.memory.piece(old));
         if self.rebuild.as_mut().is_some_and(|rebuild| rebuild.locate(old, header)) {
             self.rebuild_write_group(cx);
         }

@@ -34,7 +34,7 @@ mod rebuild;
 pub mod scrub;
 
 use corelog_base::io::disk::FileId;
-use corelog_base::io::memory::{Memory, Slot};
+use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{LaneId, Lsn};
 use find::DamageFinder;
@@ -43,8 +43,8 @@ use rebuild::{Rebuild, Salvaged};
 use crate::read::Reads;
 use crate::recover::scan::SegmentScanner;
 use crate::state::epochs::Epochs;
-use crate::step::{Common, Io, LogEvent};
-use crate::store::part_reader::PartReader;
+use crate::step::{Common, Io, LogEvent, LogJob};
+use crate::store::part_reader::Part;
 
 /// A segment with corrupt or missing entries.
 #[derive(Debug)]
@@ -81,8 +81,8 @@ enum Stage {
     Reading,
     /// Waiting for a missing entry from another replica.
     Waiting,
+    /// Writing and fsyncing the rebuilt range.
     Writing,
-    Flushing,
     Over(Outcome),
 }
 
@@ -132,7 +132,10 @@ pub struct Repair {
     missing_entry: Option<(Lsn, Option<EntryHeader>)>,
     /// The first entry that was missing in this range.
     first_missing: Option<Lsn>,
-    reader: PartReader,
+    /// The read or write in flight. A read returns its part.
+    job: LogJob<Option<Part>>,
+    /// The damaged range as it is on disk.
+    old: Option<Piece>,
     /// Positions of the blocks that the device cannot read and that have not been rewritten yet.
     bad_blocks: Vec<u64>,
     /// Whether the log has continued without this repair. The repair ends when its in-flight disk request completes.
@@ -154,7 +157,8 @@ impl Repair {
             rebuild: None,
             missing_entry: None,
             first_missing: None,
-            reader: PartReader::default(),
+            job: LogJob::default(),
+            old: None,
             bad_blocks: Vec::new(),
             is_abandoned: false,
             new: None,
@@ -202,7 +206,7 @@ impl Repair {
     ) -> Option<Result<Vec<u8>, EntryHeader>> {
         let rebuild = self.rebuild.as_ref().filter(|_| self.is_waiting())?;
         let new = &memory.bytes(self.new?)[..self.new_bytes as usize];
-        Some(match rebuild.salvaged_entry(self.reader.part(memory), new, lsn)? {
+        Some(match rebuild.salvaged_entry(memory.piece(self.old?), new, lsn)? {
             Salvaged::Whole(entry) => Ok(entry.to_vec()),
             Salvaged::Header(header) => Err(header),
         })
@@ -218,13 +222,13 @@ impl Repair {
     }
 
     pub fn held_bytes(&self) -> usize {
-        (self.reader.held_bytes() + self.new_bytes) as usize
+        self.old.map_or(0, |old| old.len as usize) + self.new_bytes as usize
     }
 
     pub fn release(&mut self, memory: &mut dyn Memory) {
-        self.reader.release(memory);
-        if let Some(new) = self.new.take() {
-            memory.release(new);
+        self.job.cancel(memory);
+        for slot in self.old.take().map(|old| old.slot).into_iter().chain(self.new.take()) {
+            memory.release(slot);
         }
         self.new_bytes = 0;
     }

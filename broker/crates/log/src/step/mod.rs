@@ -11,6 +11,7 @@
 mod common;
 mod config;
 mod counters;
+mod disk_job;
 mod event;
 mod io;
 mod lifecycle;
@@ -26,6 +27,7 @@ pub use config::{
     BucketAccess, Compaction, LogConfig, RepairRequest, Retention, Thinning, Tiering,
 };
 pub use counters::LogCounters;
+pub use disk_job::{Disk, DiskJob, LogJob};
 pub use event::{
     AppendError, Appended, Body, ColdSource, CopyError, LaneRead, LoadId, Located, LogEvent,
     LogFailure, LogSpace, Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, PartitionBounds,
@@ -33,7 +35,6 @@ pub use event::{
 };
 pub use io::{Io, OpIds};
 pub use lifecycle::{Lifecycle, Phase};
-pub use nonces::SegmentNonces;
 pub use pace::{Pace, Priority};
 pub use producer_info::ProducerInfo;
 pub use requester::Requester;

@@ -7,53 +7,27 @@
 //! Startup checks the summary but reads no pages, so the trailer is written only after the pages are durable. Otherwise
 //! a power failure could leave a valid footer with torn pages, and every read that needs those pages would have to scan
 //! the segment instead.
-//!
-//! ```text
-//! write all but the trailer ─ fsync ─ write the last block, with the trailer ─ fsync
-//! ```
 
 use std::collections::VecDeque;
 
-use corelog_base::io::disk::{DiskDone, DiskRequest, FileId};
-use corelog_base::io::memory::{Memory, Piece, Slot};
+use corelog_base::io::disk::{DiskDone, DiskRequest};
+use corelog_base::io::memory::{Memory, Slot};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::checksum::crc32c;
 
 use super::segment::{IndexLocation, SealedSegment};
 use crate::format::footer;
 use crate::format::footer::{TRAILER_BYTES, Trailer};
-use crate::step::{Common, Io, LogFailure, Purpose};
+use crate::step::{Common, Disk, Io, LogFailure, LogJob, Purpose};
 
 /// Writes one footer at a time.
 #[derive(Debug, Default)]
 pub struct FooterWriter {
-    job: Option<FooterJob>,
+    job: LogJob<Trailer>,
+    /// The segment that the job writes to.
+    sequence: u64,
     /// False if no sealed segment needs a footer. Avoids searching thousands of segments in every step.
     may_have_work: bool,
-}
-
-#[derive(Debug)]
-struct FooterJob {
-    sequence: u64,
-    file: FileId,
-    trailer: Trailer,
-    step: Step,
-}
-
-/// The disk request in flight.
-#[derive(Debug)]
-enum Step {
-    WritingPages(LastBlock),
-    FlushingPages(LastBlock),
-    WritingTrailer,
-    FlushingTrailer,
-}
-
-/// The last block of a file, with the trailer.
-#[derive(Debug)]
-struct LastBlock {
-    position: u64,
-    bytes: Vec<u8>,
 }
 
 impl FooterWriter {
@@ -62,7 +36,7 @@ impl FooterWriter {
     }
 
     pub fn is_writing(&self, sequence: u64) -> bool {
-        self.job.as_ref().is_some_and(|job| job.sequence == sequence)
+        self.job.is_running() && self.sequence == sequence
     }
 
     /// Starts writing the footer for the oldest durable segment that has none.
@@ -73,7 +47,7 @@ impl FooterWriter {
         segments: &mut VecDeque<SealedSegment>,
         is_durable: impl Fn(&SealedSegment) -> bool,
     ) {
-        if self.job.is_some() || !self.may_have_work {
+        if self.job.is_running() || !self.may_have_work {
             return;
         }
         let lacks_footer = |sealed: &&mut SealedSegment| {
@@ -89,67 +63,47 @@ impl FooterWriter {
             return;
         };
 
-        let step = if common.config.has_topics() {
-            // The first write has zeros in place of the trailer.
+        // The first write has zeros in place of the trailer. The metadata lane has no batches and therefore no pages,
+        // so its footer needs only one write.
+        let last_block = common.config.has_topics().then(|| {
             let block = &mut io.memory.bytes_mut(slot)[len as usize - BLOCK_BYTES..len as usize];
-            let bytes = block.to_vec();
+            let with_trailer = block.to_vec();
             block[BLOCK_BYTES - TRAILER_BYTES..].fill(0);
-            Step::WritingPages(LastBlock {
-                position: sealed.file_bytes - BLOCK_BYTES as u64,
-                bytes,
-            })
-        } else {
-            // The metadata lane has no batches. Its only page is empty, so one write is enough.
-            Step::WritingTrailer
-        };
+            with_trailer
+        });
+        let last_block_bytes = last_block.as_ref().map_or(0, Vec::len);
+        common.counters.bytes_footer += u64::from(len) + last_block_bytes as u64;
 
-        let file = sealed.file;
-        self.job = Some(FooterJob { sequence: sealed.sequence, file, trailer, step });
-        common.counters.bytes_footer += u64::from(len);
-        let request = DiskRequest::Write { file, position: trailer.image_position, slot, len };
-        common.request(io, Purpose::Footer, request);
+        let SealedSegment { sequence, file, file_bytes, .. } = *sealed;
+        self.sequence = sequence;
+        self.job.start(common, io, Purpose::Footer, async move |disk: Disk| {
+            disk.run(DiskRequest::Write { file, position: trailer.image_position, slot, len })
+                .await?;
+            disk.fsync(file).await.or(Err(LogFailure::Flush))?;
+            if let Some(block) = last_block {
+                disk.write(file, file_bytes - BLOCK_BYTES as u64, block).await?;
+                disk.fsync(file).await.or(Err(LogFailure::Flush))?;
+            }
+            Ok(trailer)
+        });
     }
 
-    /// Handles the completion of the request in flight, and issues the next one.
+    /// Called when the disk request in flight completes.
     pub fn on_done(
         &mut self,
         common: &mut Common,
         io: &mut Io<'_>,
         segments: &mut VecDeque<SealedSegment>,
-        done: &DiskDone,
+        done: DiskDone,
     ) {
-        let Some(job) = self.job.take() else { return };
-        if matches!(done, DiskDone::Failed(_)) {
-            return common.fail(match job.step {
-                Step::WritingPages(_) | Step::WritingTrailer => LogFailure::Write,
-                Step::FlushingPages(_) | Step::FlushingTrailer => LogFailure::Flush,
-            });
-        }
+        let Some(trailer) = self.job.on_done(common, io, done) else { return };
 
-        let file = job.file;
-        let (step, request) = match job.step {
-            Step::WritingPages(block) => (Step::FlushingPages(block), DiskRequest::Flush { file }),
-            // A failed log writes nothing more.
-            Step::FlushingPages(_) if common.failure.is_some() => return,
-            Step::FlushingPages(LastBlock { position, bytes }) => {
-                let Piece { slot, len, .. } = io.memory.copy_in(&bytes);
-                common.counters.bytes_footer += u64::from(len);
-                (Step::WritingTrailer, DiskRequest::Write { file, position, slot, len })
-            }
-            Step::WritingTrailer => (Step::FlushingTrailer, DiskRequest::Flush { file }),
-            Step::FlushingTrailer => {
-                // Readers can now find the index on disk, so drop it from memory.
-                let sealed = segments.iter_mut().find(|sealed| sealed.sequence == job.sequence);
-                if let Some(sealed) = sealed {
-                    sealed.index_location = IndexLocation::Footer(job.trailer);
-                    sealed.index = None;
-                }
-                common.counters.footers_written += 1;
-                return;
-            }
-        };
-        common.request(io, Purpose::Footer, request);
-        self.job = Some(FooterJob { step, ..job });
+        // Readers can now find the index on disk, so drop it from memory.
+        if let Some(sealed) = segments.iter_mut().find(|sealed| sealed.sequence == self.sequence) {
+            sealed.index_location = IndexLocation::Footer(trailer);
+            sealed.index = None;
+        }
+        common.counters.footers_written += 1;
     }
 }
 

@@ -10,30 +10,22 @@
 //!
 //! So no acknowledgment waits for the manifest. A missing or damaged manifest is simply rewritten.
 //!
-//! The file has one block, and one disk request is in flight at a time:
-//!
-//! ```text
-//! load          Opening ─ Reading, or ClosingShort
-//! first write   MakingFolder ─ RemovingShort ─ Creating ─ Writing ─ Flushing ─ SyncingFolder
-//! later writes  Writing ─ Flushing
-//! ```
-//!
 //! The manifest repeats the promised and accepted epochs from the replica's vote file, so that startup can detect a
 //! stale copy of that file.
 
-use corelog_base::invariant;
-use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId};
-use corelog_base::io::memory::Slot;
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, FileId};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::BLOCK_BYTES;
-use corelog_protocol::ids::{Epoch, Lsn};
+use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
 use super::segments::Segments;
 use crate::format::manifest::Manifest;
 use crate::format::name;
 use crate::state::replica::ReplicaState;
 use crate::state::tail::Tail;
-use crate::step::{Common, Io, LogConfig, LogEvent, LogFailure, LossKind, LostFile, Purpose};
+use crate::step::{
+    Common, Disk, Io, LogConfig, LogEvent, LogFailure, LogJob, LossKind, LostFile, Purpose,
+};
 
 /// Longest time for which the manifest lags behind the log: 5 s.
 const REFRESH_TICKS: u64 = 5;
@@ -42,38 +34,29 @@ const REFRESH_TICKS: u64 = 5;
 const SCRUB_REFRESH: Nanos = Nanos::from_secs(300);
 const READ_ATTEMPTS: u8 = 4;
 
-/// The disk request in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Step {
-    Idle,
-    Opening,
-    Reading {
-        slot: Slot,
-        attempt: u8,
-    },
-    /// The file is shorter than a block, and will be replaced.
-    ClosingShort,
-    MakingFolder,
-    /// Removes any existing file before a new one is created, in case the load found a file that was too short.
-    RemovingShort,
-    Creating,
-    /// `is_new` means that the file was just created, so its name is not durable yet.
-    Writing {
-        is_new: bool,
-    },
-    Flushing {
-        is_new: bool,
-    },
-    SyncingFolder,
-    /// The disk had no space to create the file, and no request is in flight. Work that normally waits for the manifest
-    /// proceeds, because there is no manifest that could be out of date.
+enum File {
+    /// The next write creates the file.
+    Missing,
+    /// The disk had no space to create the file. Work that normally waits for the manifest proceeds, because there is
+    /// no manifest that could be out of date.
     AwaitingSpace,
+    Open(FileId),
+}
+
+/// The result of a job.
+#[derive(Debug)]
+enum Outcome {
+    /// The file, and its bytes if they could be read.
+    Loaded(File, Option<Vec<u8>>),
+    Stored(FileId),
+    NoSpace,
 }
 
 #[derive(Debug)]
 pub struct ManifestFile {
-    step: Step,
-    file: Option<FileId>,
+    file: File,
+    job: LogJob<Outcome>,
     /// The content that was read, and later the content of the next write.
     content: Manifest,
     /// The disk has a valid manifest.
@@ -89,8 +72,8 @@ pub struct ManifestFile {
 impl ManifestFile {
     pub fn new() -> Self {
         Self {
-            step: Step::Idle,
-            file: None,
+            file: File::Missing,
+            job: LogJob::default(),
             content: Manifest::default(),
             is_stored: false,
             are_segments_changed: false,
@@ -101,10 +84,10 @@ impl ManifestFile {
 
     /// Starts reading the file. [`Self::on_done`] reports when [`Self::content`] is available.
     pub fn load(&mut self, common: &mut Common, io: &mut Io<'_>) {
-        let file = io.ops.next_file(common.config.owner);
-        self.file = Some(file);
-        let path = name::manifest(common.config.directory, common.config.lane);
-        self.request(common, io, Step::Opening, DiskRequest::Open { file, path });
+        let LogConfig { directory, lane, .. } = common.config;
+        self.job.start(common, io, Purpose::Manifest, async move |disk| {
+            load(disk, directory, lane).await
+        });
     }
 
     pub fn content(&self) -> &Manifest {
@@ -146,7 +129,7 @@ impl ManifestFile {
     /// Called when a segment becomes active or is dropped from the log.
     pub fn on_segments_changed(&mut self) {
         self.are_segments_changed = true;
-        if self.step != Step::AwaitingSpace {
+        if self.file != File::AwaitingSpace {
             self.due_at = Monotonic(0);
         }
     }
@@ -168,17 +151,17 @@ impl ManifestFile {
     /// Whether the manifest on disk lists the log's current segments. Also true if there is no manifest.
     pub fn lists_current_segments(&self) -> bool {
         // While the disk has no space for the file, there is no manifest that could be out of date.
-        self.step == Step::AwaitingSpace || self.step == Step::Idle && !self.are_segments_changed
+        self.file == File::AwaitingSpace || self.is_idle() && !self.are_segments_changed
     }
 
     #[inline]
     pub fn deadline(&self) -> Option<Monotonic> {
-        matches!(self.step, Step::Idle | Step::AwaitingSpace).then_some(self.due_at)
+        (!self.job.is_running()).then_some(self.due_at)
     }
 
     /// Whether no request is in flight and the file is not waiting for space.
     pub fn is_idle(&self) -> bool {
-        self.step == Step::Idle
+        !self.job.is_running() && self.file != File::AwaitingSpace
     }
 
     /// Whether a write is scheduled, however far in the future.
@@ -237,116 +220,90 @@ impl ManifestFile {
         self.content = content;
         self.are_segments_changed = false;
         self.due_at = Monotonic::NEVER;
-        self.store(common, io, false);
-    }
+        if self.file == File::AwaitingSpace {
+            self.file = File::Missing;
+        }
 
-    fn request(&mut self, common: &mut Common, io: &mut Io<'_>, step: Step, request: DiskRequest) {
-        invariant!(matches!(self.step, Step::Idle | Step::AwaitingSpace), "one request at a time");
-
-        self.step = step;
-        common.request(io, Purpose::Manifest, request);
-    }
-
-    fn read(&mut self, common: &mut Common, io: &mut Io<'_>, file: FileId, attempt: u8) {
-        let slot = io.memory.allocate(BLOCK_BYTES);
-        let request = DiskRequest::Read { file, position: 0, slot, len: BLOCK_BYTES as u32 };
-        self.request(common, io, Step::Reading { slot, attempt }, request);
-    }
-
-    /// Writes the content, creating the file if there is none.
-    fn store(&mut self, common: &mut Common, io: &mut Io<'_>, is_new: bool) {
         let LogConfig { directory, lane, incarnation, .. } = common.config;
-        let Some(file) = self.file else {
-            let request = DiskRequest::MakeFolder { path: name::manifests(directory) };
-            return self.request(common, io, Step::MakingFolder, request);
-        };
-        let slot = io.memory.allocate(BLOCK_BYTES);
-        self.content.encode(lane, incarnation, &mut io.memory.bytes_mut(slot)[..BLOCK_BYTES]);
-        let request = DiskRequest::Write { file, position: 0, slot, len: BLOCK_BYTES as u32 };
-        self.request(common, io, Step::Writing { is_new }, request);
+        let mut block = vec![0; BLOCK_BYTES];
+        self.content.encode(lane, incarnation, &mut block);
+        let file = self.file;
+        self.job.start(common, io, Purpose::Manifest, async move |disk| match file {
+            File::Open(file) => store(&disk, file, block).await,
+            File::Missing | File::AwaitingSpace => create(disk, directory, lane, block).await,
+        });
     }
 
     /// Handles a completed disk request. Returns true if it completes [`Self::load`].
-    pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) -> bool {
-        let LogConfig { directory, lane, incarnation, .. } = common.config;
-        let step = std::mem::replace(&mut self.step, Step::Idle);
-        match (step, self.file, done) {
-            // Loading. A missing file is not an error, because a new log has none.
-            (Step::Opening, _, DiskDone::Failed(error)) => {
-                self.file = None;
-                if *error != DiskError::Missing {
-                    common.fail(LogFailure::Recovery);
-                }
-                return true;
-            }
-            (Step::Opening, Some(file), DiskDone::Opened { bytes }) => {
-                if *bytes >= BLOCK_BYTES as u64 {
-                    self.read(common, io, file, 1);
-                } else {
-                    self.file = None;
-                    self.request(common, io, Step::ClosingShort, DiskRequest::Close { file });
-                }
-            }
-            // If all read attempts fail, treat the manifest as missing.
-            (Step::Reading { slot, attempt }, Some(file), DiskDone::Failed(_)) => {
-                io.memory.release(slot);
-                if attempt == READ_ATTEMPTS {
-                    return true;
-                }
-                self.read(common, io, file, attempt + 1);
-            }
-            (Step::Reading { slot, .. }, ..) => {
-                let block = &io.memory.bytes(slot)[..BLOCK_BYTES];
-                let found = Manifest::decode(lane, incarnation, block);
+    pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: DiskDone) -> bool {
+        match self.job.on_done(common, io, done) {
+            None => {}
+            Some(Outcome::Loaded(file, block)) => {
+                let LogConfig { lane, incarnation, .. } = common.config;
+                let found = block.and_then(|block| Manifest::decode(lane, incarnation, &block));
+                self.file = file;
                 self.is_stored = found.is_some();
                 self.content = found.unwrap_or_default();
-                io.memory.release(slot);
                 return true;
             }
-            (Step::ClosingShort, ..) => return true,
-
-            // Creating the file failed for lack of space or resources. Retry later instead of failing: the log must
-            // start even on a full disk, because only a running log can free space.
-            (
-                Step::MakingFolder | Step::Creating,
-                _,
-                DiskDone::Failed(DiskError::Full | DiskError::Resources),
-            ) => {
-                self.step = Step::AwaitingSpace;
-                self.file = None;
+            Some(Outcome::Stored(file)) => {
+                self.file = File::Open(file);
+                self.is_stored = true;
+            }
+            Some(Outcome::NoSpace) => {
+                self.file = File::AwaitingSpace;
                 self.due_at = io.now.monotonic + common.config.ticks(REFRESH_TICKS);
             }
-            (.., DiskDone::Failed(_)) => {
-                if step == Step::Creating {
-                    // No file was opened, so none has to be closed.
-                    self.file = None;
-                }
-                common.fail(LogFailure::Write);
-            }
-            _ if common.failure.is_some() => {}
-
-            // A write continues with its next request.
-            (Step::MakingFolder, ..) => {
-                let path = name::manifest(directory, lane);
-                self.request(common, io, Step::RemovingShort, DiskRequest::Remove { path });
-            }
-            (Step::RemovingShort, ..) => {
-                let file = *self.file.insert(io.ops.next_file(common.config.owner));
-                let path = name::manifest(directory, lane);
-                let bytes = BLOCK_BYTES as u64;
-                self.request(common, io, Step::Creating, DiskRequest::Create { file, path, bytes });
-            }
-            (Step::Creating, ..) => self.store(common, io, true),
-            (Step::Writing { is_new }, Some(file), _) => {
-                self.request(common, io, Step::Flushing { is_new }, DiskRequest::Flush { file });
-            }
-            (Step::Flushing { is_new: true }, ..) => {
-                let path = name::manifests(directory);
-                self.request(common, io, Step::SyncingFolder, DiskRequest::SyncFolder { path });
-            }
-            (Step::Flushing { .. } | Step::SyncingFolder, ..) => self.is_stored = true,
-            (step, ..) => unreachable!("no request is submitted in {step:?}"),
         }
         false
     }
+}
+
+/// Reads the manifest. One that is missing, too short or unreadable is not an error, because it is simply rewritten.
+async fn load(disk: Disk, directory: DirectoryId, lane: LaneId) -> Result<Outcome, LogFailure> {
+    let (file, bytes) = match disk.open(name::manifest(directory, lane)).await {
+        Err(DiskError::Missing) => return Ok(Outcome::Loaded(File::Missing, None)),
+        opened => opened.or(Err(LogFailure::Recovery))?,
+    };
+    if bytes < BLOCK_BYTES as u64 {
+        disk.close(file).await;
+        return Ok(Outcome::Loaded(File::Missing, None));
+    }
+
+    for _ in 0..READ_ATTEMPTS {
+        if let Ok(block) = disk.read(file, 0, BLOCK_BYTES).await {
+            return Ok(Outcome::Loaded(File::Open(file), Some(block)));
+        }
+    }
+    Ok(Outcome::Loaded(File::Open(file), None))
+}
+
+async fn create(
+    disk: Disk,
+    directory: DirectoryId,
+    lane: LaneId,
+    block: Vec<u8>,
+) -> Result<Outcome, LogFailure> {
+    let create_empty = async {
+        disk.make_folder(name::manifests(directory)).await?;
+        // The load may have found a file that was too short.
+        disk.remove(name::manifest(directory, lane)).await?;
+        disk.create(name::manifest(directory, lane), BLOCK_BYTES as u64).await
+    };
+    let file = match create_empty.await {
+        // Retry later instead of failing. The log must start even on a full disk, because only a running log can free
+        // space.
+        Err(DiskError::Full | DiskError::Resources) => return Ok(Outcome::NoSpace),
+        created => created?,
+    };
+
+    let stored = store(&disk, file, block).await?;
+    disk.sync_folder(name::manifests(directory)).await?;
+    Ok(stored)
+}
+
+async fn store(disk: &Disk, file: FileId, block: Vec<u8>) -> Result<Outcome, LogFailure> {
+    disk.write(file, 0, block).await?;
+    disk.fsync(file).await?;
+    Ok(Outcome::Stored(file))
 }

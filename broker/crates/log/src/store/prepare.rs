@@ -3,16 +3,10 @@
 //! written and fsynced, and then the file gets its final name, which is made durable too. So no acknowledgment depends
 //! on a file whose header or name is not durable.
 //!
-//! ```text
-//! new       Remove leftover, [Space], Create ─┐
-//! reused                         a spare file ┴─ header, Flush, Rename to .seg, SyncFolder ── ready
-//! ```
-//!
 //! A regular segment uses none of the disk reserve. State batches, which belong to consumer groups and queues, may use
 //! part of it.
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId};
-use corelog_base::io::memory::Memory;
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskRequest, FileId};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::backoff::Backoff;
@@ -21,7 +15,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Position};
 use super::reserve::ReserveAccess;
 use crate::format::segment_header::SegmentHeader;
 use crate::format::{WRITE_GROUPS_START, blocks, name};
-use crate::step::{Common, Io, LogConfig, LogCounters, LogFailure, Purpose, SegmentNonces};
+use crate::step::{Common, Disk, Io, LogConfig, LogCounters, LogFailure, LogJob, Purpose};
 
 /// Maximum number of expired files kept for reuse. Retention does not drop exactly one segment per roll, so with only
 /// one spare file, every third roll under steady load had to create a new file.
@@ -91,24 +85,31 @@ impl ReserveRequest {
     }
 }
 
-/// The next disk request, or the one in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Idle,
     /// The preparation begins at this time. The time is in the future if the last attempt found the disk full.
     Begin(Monotonic),
-    RemoveLeftover,
-    AskSpace,
+    /// The size of the new file is chosen, and the file is created next.
     Create,
-    /// Write the segment header.
-    Head,
-    Flush,
-    Name,
-    SyncName,
+    /// A job is running, and its [`Outcome`] decides the next stage.
+    Busy,
     Ready,
-    /// The file is unusable. It is closed and removed, and the preparation begins again at the given time.
-    DiscardClose(Monotonic),
-    DiscardRemove(Monotonic),
+    /// The ready segment is not wanted. It is removed, and the preparation begins again.
+    Discard,
+}
+
+/// The result of a job.
+#[derive(Debug)]
+enum Outcome {
+    /// The disk's free bytes, if they are known.
+    Measured(Option<u64>),
+    Ready {
+        file: FileId,
+        is_new: bool,
+    },
+    DiskFull,
+    Discarded,
 }
 
 /// A segment that is ready for use.
@@ -129,7 +130,7 @@ pub struct Prepared {
 #[derive(Debug)]
 pub struct Preparer {
     stage: Stage,
-    in_flight: bool,
+    job: LogJob<Outcome>,
     next: Prepared,
     bytes_wanted: u64,
     /// Smallest size that is accepted while the disk is full.
@@ -147,22 +148,11 @@ pub struct Preparer {
     discard_at: Monotonic,
 }
 
-/// The log state that a preparation step depends on.
-pub struct PrepareContext<'a> {
-    pub config: &'a LogConfig,
-    pub counters: &'a mut LogCounters,
-    pub nonces: &'a mut SegmentNonces,
-    pub now: Monotonic,
-    pub header: HeaderFields,
-    /// No segment is active yet.
-    pub is_start: bool,
-}
-
 impl Preparer {
     pub fn new() -> Self {
         Self {
             stage: Stage::Idle,
-            in_flight: false,
+            job: LogJob::default(),
             next: Prepared {
                 sequence: 0,
                 file: FileId(0),
@@ -263,7 +253,7 @@ impl Preparer {
 
     /// Forgets all files; the log closes them. Must not be called while a request is in flight.
     pub fn abandon(&mut self) {
-        assert!(!self.in_flight);
+        assert!(!self.job.is_running());
         self.stage = Stage::Idle;
         self.spares.clear();
     }
@@ -299,7 +289,7 @@ impl Preparer {
         if self.stage == Stage::Ready && self.next.file_bytes < enough {
             // The next attempt must not produce the same size.
             self.reserve.bytes = self.reserve.bytes.max(enough);
-            self.stage = Stage::DiscardClose(Monotonic(0));
+            self.stage = Stage::Discard;
         }
     }
 
@@ -308,101 +298,46 @@ impl Preparer {
         assert_eq!(self.stage, Stage::Ready);
         self.bytes_wanted = bytes;
         self.bytes_least = bytes;
-        self.stage = Stage::DiscardClose(Monotonic(0));
+        self.stage = Stage::Discard;
     }
 
-    /// The next disk request, if one is due. At most one is in flight.
+    /// Starts the next job if one is due. `is_start` means that no segment is active yet.
     pub fn advance(
         &mut self,
-        cx: &mut PrepareContext<'_>,
-        memory: &mut dyn Memory,
-        new_file: impl FnOnce() -> FileId,
-    ) -> Option<DiskRequest> {
-        if self.in_flight {
-            return None;
-        }
-        let request = self.next_request(cx, memory, new_file)?;
-        self.in_flight = true;
-        Some(request)
-    }
-
-    fn next_request(
-        &mut self,
-        cx: &mut PrepareContext<'_>,
-        memory: &mut dyn Memory,
-        new_file: impl FnOnce() -> FileId,
-    ) -> Option<DiskRequest> {
-        let config = cx.config;
-        let directory = config.directory;
-        let lane = config.lane;
-
-        if let Stage::Begin(until) = self.stage {
-            if cx.now < until {
-                return None;
-            }
-            self.begin_now(cx.counters);
-        }
-
-        if self.stage == Stage::Ready && self.next.is_reserved && cx.now >= self.discard_at {
+        common: &mut Common,
+        io: &mut Io<'_>,
+        fields: HeaderFields,
+        is_start: bool,
+    ) {
+        let now = io.now.monotonic;
+        if self.stage == Stage::Ready && self.next.is_reserved && now >= self.discard_at {
             // Another lane may need the space, or there may be enough for a regular segment now.
             self.reserve_requested = false;
-            self.stage = Stage::DiscardClose(Monotonic(0));
+            self.stage = Stage::Discard;
         }
         // The first segment after startup may always use the reserve, because without a segment the lane can neither
         // lead, follow, nor free disk space.
-        self.reserve_requested |= cx.is_start;
+        self.reserve_requested |= is_start;
 
-        // Read `next.file` only now, because `begin_now` may have just set it to a spare file.
-        let file = self.next.file;
-        Some(match self.stage {
-            Stage::Idle | Stage::Begin(_) | Stage::Ready => return None,
-            Stage::RemoveLeftover => {
-                DiskRequest::Remove { path: name::preparation(directory, lane, self.next.sequence) }
+        match self.stage {
+            Stage::Begin(until) if now >= until => self.begin_attempt(common, io, fields),
+            Stage::Create => self.begin_writing(common, io, fields, None),
+            Stage::Discard => {
+                let file = self.next.file;
+                let path =
+                    name::segment(common.config.directory, common.config.lane, self.next.sequence);
+                self.job.start(common, io, Purpose::Prepare, async move |disk: Disk| {
+                    disk.close(file).await;
+                    _ = disk.remove(path).await;
+                    Ok(Outcome::Discarded)
+                });
             }
-            Stage::AskSpace => DiskRequest::Space { directory },
-            Stage::Create => {
-                self.next.file = new_file();
-                let path = name::preparation(directory, lane, self.next.sequence);
-                DiskRequest::Create { file: self.next.file, path, bytes: self.next.file_bytes }
-            }
-            Stage::Head => {
-                let HeaderFields { supersedes, is_from_snapshot, durable_end, epoch, unreplaced } =
-                    cx.header;
-                let nonce = cx.nonces.draw();
-                self.next.nonce = nonce;
-                let header = SegmentHeader {
-                    lane,
-                    cluster: config.cluster,
-                    incarnation: config.incarnation,
-                    sequence: self.next.sequence,
-                    nonce,
-                    supersedes,
-                    is_from_snapshot,
-                    durable_end,
-                    epoch,
-                    unreplaced,
-                    file_bytes: self.next.file_bytes,
-                    replaces_through: None,
-                    rewrites: 0,
-                };
-                let slot = memory.allocate(WRITE_GROUPS_START as usize);
-                header.write_blocks(memory.bytes_mut(slot));
-                cx.counters.bytes_header += WRITE_GROUPS_START;
-                DiskRequest::Write { file, position: 0, slot, len: WRITE_GROUPS_START as u32 }
-            }
-            Stage::Flush => DiskRequest::Flush { file },
-            Stage::Name => {
-                DiskRequest::Rename { file, to: name::segment(directory, lane, self.next.sequence) }
-            }
-            Stage::SyncName => DiskRequest::SyncFolder { path: name::folder(directory, lane) },
-            Stage::DiscardClose(_) => DiskRequest::Close { file },
-            Stage::DiscardRemove(_) => {
-                DiskRequest::Remove { path: name::segment(directory, lane, self.next.sequence) }
-            }
-        })
+            Stage::Idle | Stage::Begin(_) | Stage::Busy | Stage::Ready => return,
+        }
+        self.stage = Stage::Busy;
     }
 
-    fn begin_now(&mut self, counters: &mut LogCounters) {
+    fn begin_attempt(&mut self, common: &mut Common, io: &mut Io<'_>, fields: HeaderFields) {
         // On a full disk a smaller file is better than none.
         let least = if !self.was_full {
             self.bytes_wanted
@@ -415,88 +350,100 @@ impl Preparer {
 
         // A reused file needs no new space, and its written blocks need no zeros.
         if let Some(spare) = self.spares.pop_if(|largest| largest.file_bytes >= least) {
-            self.next.file = spare.file;
             self.next.file_bytes = spare.file_bytes;
             self.next.written_bytes = spare.written_bytes;
-            self.stage = Stage::Head;
-            counters.segments_recycled += 1;
-            return;
+            common.counters.segments_recycled += 1;
+            return self.begin_writing(common, io, fields, Some(spare));
         }
+
         self.next.file_bytes = least;
         self.next.written_bytes = WRITE_GROUPS_START;
-        self.stage = Stage::RemoveLeftover;
+        let LogConfig { directory, lane, reserve_bytes, .. } = common.config;
+        let leftover = name::preparation(directory, lane, self.next.sequence);
+        self.job.start(common, io, Purpose::Prepare, async move |disk: Disk| {
+            _ = disk.remove(leftover).await;
+            if reserve_bytes > 0
+                && let Ok(DiskDone::Space { free_bytes }) =
+                    disk.run(DiskRequest::Space { directory }).await
+            {
+                return Ok(Outcome::Measured(Some(free_bytes)));
+            }
+            Ok(Outcome::Measured(None))
+        });
     }
 
-    /// Handles the completion of the disk request in flight. `is_start` means that no segment is active yet.
+    fn begin_writing(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        fields: HeaderFields,
+        spare: Option<Spare>,
+    ) {
+        let HeaderFields { supersedes, is_from_snapshot, durable_end, epoch, unreplaced } = fields;
+        let LogConfig { directory, lane, cluster, incarnation, .. } = common.config;
+        self.next.nonce = common.segment_nonces.draw();
+        let header = SegmentHeader {
+            lane,
+            cluster,
+            incarnation,
+            sequence: self.next.sequence,
+            nonce: self.next.nonce,
+            supersedes,
+            is_from_snapshot,
+            durable_end,
+            epoch,
+            unreplaced,
+            file_bytes: self.next.file_bytes,
+            replaces_through: None,
+            rewrites: 0,
+        };
+        let work = async move |disk| write_segment(disk, directory, header, spare).await;
+        self.job.start(common, io, Purpose::Prepare, work);
+    }
+
+    /// Called when the disk request in flight completes. `is_start` means that no segment is active yet.
     pub fn on_done(
         &mut self,
-        config: &LogConfig,
-        counters: &mut LogCounters,
-        now: Monotonic,
+        common: &mut Common,
+        io: &mut Io<'_>,
         is_start: bool,
-        done: &DiskDone,
-    ) -> Result<(), LogFailure> {
-        assert!(self.in_flight);
-        self.in_flight = false;
-
-        let error = match done {
-            DiskDone::Failed(error) => Some(*error),
-            _ => None,
-        };
-        match (self.stage, error) {
-            (Stage::RemoveLeftover, _) if config.reserve_bytes > 0 => self.stage = Stage::AskSpace,
-            (Stage::RemoveLeftover, _) => self.stage = Stage::Create,
-            (Stage::AskSpace, _) => {
-                let may_create = self.choose_size(config, is_start, done);
-                self.stage = if may_create {
-                    Stage::Create
-                } else {
-                    Stage::Begin(self.on_full(counters, now))
-                };
+        done: DiskDone,
+    ) {
+        let Some(outcome) = self.job.on_done(common, io, done) else { return };
+        let Common { config, counters, .. } = common;
+        let now = io.now.monotonic;
+        match outcome {
+            Outcome::Measured(free_bytes) if self.choose_size(config, is_start, free_bytes) => {
+                self.stage = Stage::Create;
             }
-            // Running out of space or file descriptors may be temporary, so the log retries later instead of failing.
-            (Stage::Create, Some(DiskError::Full | DiskError::Resources | DiskError::Exists)) => {
+            Outcome::Measured(_) | Outcome::DiskFull => {
                 self.stage = Stage::Begin(self.on_full(counters, now));
             }
-            (Stage::Create, None) => {
-                counters.segments_created += 1;
+            Outcome::Ready { file, is_new } => {
+                counters.bytes_header += WRITE_GROUPS_START;
+                counters.segments_created += u64::from(is_new);
                 counters.segments_reserved += u64::from(self.next.is_reserved);
-                self.stage = Stage::Head;
-            }
-            (Stage::Head, Some(DiskError::Full)) => {
-                self.stage = Stage::DiscardClose(self.on_full(counters, now));
-            }
-            (Stage::Head, None) => self.stage = Stage::Flush,
-            (Stage::Flush, None) => self.stage = Stage::Name,
-            (Stage::Name, None) if is_planted(Bug::DirectoryNotSynced) => {
+                self.next.file = file;
                 self.on_ready(counters, now);
             }
-            (Stage::Name, None) => self.stage = Stage::SyncName,
-            (Stage::SyncName, None) => self.on_ready(counters, now),
-            (Stage::DiscardClose(until), _) => self.stage = Stage::DiscardRemove(until),
-            (Stage::DiscardRemove(until), _) => self.stage = Stage::Begin(until),
-            (Stage::Flush, Some(_)) => return Err(LogFailure::Flush),
-            (_, Some(_)) => return Err(LogFailure::Write),
-            (stage, None) => unreachable!("no request is submitted in {stage:?}"),
+            Outcome::Discarded => self.stage = Stage::Begin(Monotonic(0)),
         }
-        Ok(())
     }
 
     /// Chooses the size of a new file based on the free disk space. Returns false if there is not enough space.
-    fn choose_size(&mut self, config: &LogConfig, is_start: bool, done: &DiskDone) -> bool {
+    fn choose_size(&mut self, config: &LogConfig, is_start: bool, free_bytes: Option<u64>) -> bool {
+        if config.reserve_bytes == 0 {
+            return true;
+        }
         let lacks = |bytes: u64, reserve: u64| {
-            let wanted = bytes.saturating_add(reserve);
-            matches!(done, DiskDone::Space { free_bytes } if *free_bytes < wanted)
+            free_bytes.is_some_and(|free| free < bytes.saturating_add(reserve))
         };
 
         // Create a regular segment if one fits without touching the reserve. A segment below the minimum regular size
         // always counts as allocated from the reserve, even if it is small enough to leave the reserve free.
-        let share_bytes = match *done {
-            DiskDone::Space { free_bytes } => {
-                blocks(free_bytes.saturating_sub(config.reserve_bytes) / FREE_SPACE_SHARES)
-            }
-            _ => u64::MAX,
-        };
+        let share_of =
+            |free: u64| blocks(free.saturating_sub(config.reserve_bytes) / FREE_SPACE_SHARES);
+        let share_bytes = free_bytes.map_or(u64::MAX, share_of);
         let regular_bytes = self.next.file_bytes.min(share_bytes).max(self.bytes_least);
         self.next.is_reserved = lacks(regular_bytes, config.reserve_bytes);
         if !self.next.is_reserved {
@@ -554,4 +501,43 @@ impl Preparer {
         self.backoff = BACKOFF.next_pause(self.backoff);
         until
     }
+}
+
+/// Turns a spare file, or else a new one, into a segment with this header.
+async fn write_segment(
+    disk: Disk,
+    directory: DirectoryId,
+    header: SegmentHeader,
+    spare: Option<Spare>,
+) -> Result<Outcome, LogFailure> {
+    use DiskError::{Exists, Full, Resources};
+    let SegmentHeader { lane, sequence, file_bytes, .. } = header;
+    let temporary =
+        name::preparation(directory, lane, spare.map_or(sequence, |spare| spare.sequence));
+    let file = match spare {
+        Some(spare) => spare.file,
+        None => match disk.create(temporary.clone(), file_bytes).await {
+            // Running out of space or file descriptors may be temporary, so the log retries later instead of failing.
+            Err(Full | Resources | Exists) => return Ok(Outcome::DiskFull),
+            created => created?,
+        },
+    };
+
+    let mut header_blocks = vec![0; WRITE_GROUPS_START as usize];
+    header.write_blocks(&mut header_blocks);
+    match disk.write(file, 0, header_blocks).await {
+        // On a copy-on-write file system, even an overwrite needs free space.
+        Err(Full) => {
+            disk.close(file).await;
+            _ = disk.remove(temporary).await;
+            return Ok(Outcome::DiskFull);
+        }
+        written => written?,
+    }
+    disk.fsync(file).await.or(Err(LogFailure::Flush))?;
+    disk.rename(file, name::segment(directory, lane, sequence)).await?;
+    if !is_planted(Bug::DirectoryNotSynced) {
+        disk.sync_folder(name::folder(directory, lane)).await?;
+    }
+    Ok(Outcome::Ready { file, is_new: spare.is_none() })
 }

@@ -9,7 +9,7 @@ use corelog_base::io::disk::DiskDone;
 use corelog_protocol::ids::Lsn;
 
 use super::footer::FooterWriter;
-use super::prepare::{HeaderFields, PrepareContext, Prepared, Preparer};
+use super::prepare::{HeaderFields, Prepared, Preparer};
 use super::segment::{
     ActiveSegment, CleaningState, INDEX_ENTRIES_TARGET, SealedSegment, SpareIndexEntries,
 };
@@ -18,7 +18,7 @@ use crate::format::blocks;
 use crate::state::partitions::{Part, Partition, Partitions};
 use crate::state::replica::ReplicaState;
 use crate::state::tail::Tail;
-use crate::step::{Common, Io, Purpose};
+use crate::step::{Common, Io};
 
 pub struct Segments {
     active: Option<ActiveSegment>,
@@ -194,7 +194,7 @@ impl Segments {
         self.preparer.begin(sequence, wanted, least);
     }
 
-    /// Issues the preparer's next disk request, if one is due.
+    /// Starts the preparer's next job, if one is due.
     pub fn advance_preparer(
         &mut self,
         common: &mut Common,
@@ -212,21 +212,7 @@ impl Segments {
             epoch: if is_replicated { replica.accepted() } else { tail.epoch },
             unreplaced: replica.unreplaced(),
         };
-
-        let mut cx = PrepareContext {
-            config: &common.config,
-            counters: &mut common.counters,
-            nonces: &mut common.segment_nonces,
-            now: io.now.monotonic,
-            header,
-            is_start,
-        };
-        let owner = common.config.owner;
-        let ops = &mut *io.ops;
-        let request = self.preparer.advance(&mut cx, io.memory, || ops.next_file(owner));
-        if let Some(request) = request {
-            common.request(io, Purpose::Prepare, request);
-        }
+        self.preparer.advance(common, io, header, is_start);
     }
 
     /// Requests that the active segment be sealed. The request stands until the next segment is active.
@@ -283,7 +269,7 @@ impl Segments {
         self.footers.advance(common, io, &mut self.sealed, is_durable);
     }
 
-    pub fn on_footer_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
+    pub fn on_footer_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: DiskDone) {
         self.footers.on_done(common, io, &mut self.sealed, done);
     }
 

@@ -38,6 +38,8 @@ pub struct Disk {
     pub free_bytes: u64,
     pub fail_writes: bool,
     pub fail_flushes: bool,
+    /// Writes to files that are being prepared find the disk full, as they can on a copy-on-write file system.
+    pub is_full_for_headers: bool,
     /// An unreadable sector: file and position.
     pub unreadable: Option<(String, u64)>,
 }
@@ -183,6 +185,9 @@ impl Disk {
                 memory.release(*slot);
                 if self.fail_writes {
                     return DiskDone::Failed(DiskError::Io);
+                }
+                if self.is_full_for_headers && self.open[file].ends_with(".new") {
+                    return DiskDone::Failed(DiskError::Full);
                 }
                 self.write(*file, *position, bytes)
             }

@@ -100,6 +100,27 @@ fn expired_segments_are_dropped_oldest_first_and_their_files_reused() {
 }
 
 #[test]
+fn spare_file_whose_header_finds_the_disk_full_is_removed() {
+    let mut rig = Rig::fresh();
+    rig.log.open_partition(P, Retention { age_ms: Some(WEEK_MS), bytes: None });
+    rig.commit_each(P, 0..60, 3_000);
+    rig.pass(WEEK_MS + 30_000);
+    rig.pass(2_000);
+    let spares = |rig: &Rig| rig.disk.files.keys().filter(|name| name.ends_with(".new")).count();
+    let (spares_before, recycled) = (spares(&rig), rig.log.counters().segments_recycled);
+
+    // Fill the active segment, so that the log prepares the next one from a spare file.
+    rig.disk.is_full_for_headers = true;
+    let mut tags = 60..;
+    while rig.log.counters().segments_recycled == recycled {
+        let tag = tags.next().unwrap();
+        rig.commit_each(P, tag..tag + 1, 3_000);
+    }
+    let tried = rig.log.counters().segments_recycled - recycled;
+    assert_eq!(spares(&rig), spares_before - tried as usize);
+}
+
+#[test]
 fn retention_by_size_keeps_at_least_the_configured_bytes() {
     let mut rig = Rig::fresh();
     rig.log.open_partition(P, Retention { age_ms: None, bytes: Some(100_000) });

@@ -9,7 +9,7 @@ use corelog_protocol::ids::Lsn;
 
 use crate::Log;
 use crate::clean::RewriteContext;
-use crate::step::{Common, Io, LaneRead, LogEvent, LogFailure, Purpose, ReadId};
+use crate::step::{Io, LaneRead, LogEvent, LogFailure, Purpose, ReadId};
 
 impl Log {
     /// Called when one of this log's disk requests (see [`crate::OpIds::owner`]) completes.
@@ -40,8 +40,8 @@ impl Log {
                 self.advance_durable(io);
             }
             Purpose::ZeroFill => self.writer.on_zeros_done(common, &done),
-            Purpose::Prepare => self.on_preparation_done(io.now.monotonic, &done),
-            Purpose::Footer => self.segments.on_footer_done(common, io, &done),
+            Purpose::Prepare => self.on_preparation_done(io, done),
+            Purpose::Footer => self.segments.on_footer_done(common, io, done),
             Purpose::Retention => {
                 self.retention.on_footer_read(io.memory, &self.segments, &done);
                 self.ticks.tick_before(io.now.monotonic);
@@ -49,7 +49,7 @@ impl Log {
             Purpose::Space => self.cleaner.on_space(common),
             Purpose::Rewrite => self.cleaner.on_rewrite_done(common, &done),
             Purpose::Removal => {
-                self.cleaner.on_removal_done(common, io, &mut self.segments.preparer, &done);
+                self.cleaner.on_removal_done(common, io, &mut self.segments.preparer, done);
                 if self.cleaner.is_idle() {
                     self.segments.preparer.on_space_freed();
                     self.ticks.tick_before(io.now.monotonic);
@@ -60,10 +60,10 @@ impl Log {
             }
             Purpose::Close => {}
             Purpose::Recover => self.on_recovery_request_done(io, done),
-            Purpose::Manifest => self.on_manifest_request_done(io, &done),
+            Purpose::Manifest => self.on_manifest_request_done(io, done),
             Purpose::Read(read) => self.on_read_done(io, read, None, &done),
             Purpose::BatchedRead(read, number) => self.on_read_done(io, read, Some(number), &done),
-            Purpose::Repair => self.on_repair_done(io, &done),
+            Purpose::Repair => self.on_repair_done(io, done),
             Purpose::Copy | Purpose::CopyRead(_) => {
                 if let Some(copy) = &mut self.copy {
                     copy.on_done(common, io, &done);
@@ -74,13 +74,10 @@ impl Log {
         self.advance(io);
     }
 
-    fn on_preparation_done(&mut self, now: Monotonic, done: &DiskDone) {
-        let Common { config, counters, .. } = &mut self.common;
+    fn on_preparation_done(&mut self, io: &mut Io<'_>, done: DiskDone) {
         let is_start = self.segments.active().is_none();
-        if let Err(failure) = self.segments.preparer.on_done(config, counters, now, is_start, done)
-        {
-            self.common.fail(failure);
-        }
+        self.segments.preparer.on_done(&mut self.common, io, is_start, done);
+
         // On a full disk, a single-replica lane starts without a segment, and serves only reads. A replicated log waits
         // for space instead, because its replica acknowledges and votes only when the log is open.
         let may_run = self.lifecycle.is_opening() && !self.common.config.replicated;

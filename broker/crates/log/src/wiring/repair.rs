@@ -102,7 +102,7 @@ impl Log {
         self.damage.advance_repair(cx, &self.segments, &self.tail, is_dormant);
     }
 
-    pub(super) fn on_repair_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
+    pub(super) fn on_repair_done(&mut self, io: &mut Io<'_>, done: DiskDone) {
         let is_closing = self.lifecycle.is_closing();
         let cx = &mut RepairContext { io, common: &mut self.common, reads: &mut self.reads };
         self.damage.on_repair_done(cx, &self.tail, done, is_closing);

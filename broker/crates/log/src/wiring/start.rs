@@ -57,7 +57,7 @@ impl Log {
         self.manifest.load(&mut self.common, io);
     }
 
-    pub(super) fn on_manifest_request_done(&mut self, io: &mut Io<'_>, done: &DiskDone) {
+    pub(super) fn on_manifest_request_done(&mut self, io: &mut Io<'_>, done: DiskDone) {
         let is_loaded = self.manifest.on_done(&mut self.common, io, done);
         if self.lifecycle.is_closing() || self.common.failure.is_some() {
             return;
@@ -82,10 +82,7 @@ impl Log {
         let common = &mut self.common;
         let partitions = &mut self.partitions;
         let cx = &mut RecoveryContext { io, common, partitions };
-        if let Err(failure) = recovery.on_done(cx, done) {
-            return self.common.fail(failure);
-        }
-        if !recovery.is_done() {
+        if !recovery.on_done(cx, done) {
             return;
         }
 

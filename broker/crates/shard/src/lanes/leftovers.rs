@@ -6,14 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskPath, DiskRequest};
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, ListedFile};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_log::format::name;
+use corelog_log::{Disk, DiskJob};
 use corelog_protocol::ids::LaneId;
 
 use super::replication::vote_folder;
 use crate::Cx;
-use crate::step::effect::Effect;
 
 /// The owner field in the ids of this module's disk requests. No lane has this index.
 pub(crate) const LEFTOVERS_OWNER: u16 = u16::MAX;
@@ -45,10 +45,8 @@ enum Job {
     #[default]
     None,
     /// Listing the manifests in this directory.
-    Searching(DirectoryId),
-    Listing(LaneFolder),
-    /// The remaining disk requests, in reverse order.
-    Deleting(LaneFolder, Vec<DiskRequest>),
+    Searching(DirectoryId, DiskJob<Result<Vec<ListedFile>, DiskError>>),
+    Deleting(LaneFolder, DiskJob<Result<(), DiskError>>),
 }
 
 #[derive(Debug, Default)]
@@ -79,7 +77,7 @@ impl Leftovers {
     }
 
     pub fn is_deleting(&self, folder: LaneFolder) -> bool {
-        matches!(self.job, Job::Listing(busy) | Job::Deleting(busy, _) if busy == folder)
+        matches!(self.job, Job::Deleting(busy, _) if busy == folder)
     }
 
     /// Whether no disk request is in flight.
@@ -111,65 +109,49 @@ impl Leftovers {
         match (unsearched, due) {
             _ if !self.is_idle() || now < self.retry_at => {}
             (Some(directory), _) => {
-                self.give(
-                    cx,
-                    Job::Searching(directory),
-                    DiskRequest::List { path: name::manifests(directory) },
-                );
+                let work = async move |disk: Disk| disk.list(name::manifests(directory)).await;
+                self.job =
+                    Job::Searching(directory, DiskJob::start(&mut cx.io(), LEFTOVERS_OWNER, work));
             }
             (None, Some(folder)) => {
-                let path = name::folder(folder.directory, folder.lane);
-                self.give(cx, Job::Listing(folder), DiskRequest::List { path });
+                let work = async move |disk| delete(disk, folder).await;
+                self.job =
+                    Job::Deleting(folder, DiskJob::start(&mut cx.io(), LEFTOVERS_OWNER, work));
             }
             (None, None) => {}
         }
         unsearched.is_some() || self.folders.values().any(Option::is_some)
     }
 
-    fn give(&mut self, cx: &mut Cx<'_>, job: Job, request: DiskRequest) {
-        self.job = job;
-        let op = cx.ops.next(LEFTOVERS_OWNER);
-        cx.effects.push(Effect::Disk { op, request });
-    }
-
     /// Called when the in-flight disk request completes. If `is_stopping`, no further request is submitted.
     pub fn on_done(&mut self, cx: &mut Cx<'_>, done: DiskDone, is_stopping: bool) {
-        let (folder, mut requests) = match (std::mem::take(&mut self.job), done) {
-            (Job::Searching(directory), done) => return self.on_searched(cx, directory, done),
-            (Job::Listing(folder), DiskDone::Listed { files }) => {
-                (folder, deletion(folder, files.iter().map(|file| &*file.name)))
+        match std::mem::take(&mut self.job) {
+            Job::None => {}
+            Job::Searching(directory, mut job) => {
+                let files = job.on_done(&mut cx.io(), done).and_then(Result::ok);
+                self.on_searched(cx, directory, &files.unwrap_or_default());
             }
-            // A single-replica lane has no vote folder, and a partial copy may not have a segment folder yet.
-            (
-                Job::Deleting(folder, requests),
-                DiskDone::Done | DiskDone::Failed(DiskError::Missing),
-            ) => (folder, requests),
-            _ => {
-                self.retry_at = cx.now.monotonic + grace(cx);
-                return;
-            }
-        };
-
-        match requests.pop() {
-            Some(_) if is_stopping => {}
-            Some(request) => self.give(cx, Job::Deleting(folder, requests), request),
-            None => {
-                self.folders.remove(&folder);
-                cx.counters.replicas_freed += 1;
-                tracing::info!(
-                    lane = folder.lane.0,
-                    directory = folder.directory.0,
-                    "deleted the files of a replica that has left"
-                );
-            }
+            Job::Deleting(_, job) if is_stopping => job.cancel(cx.memory),
+            Job::Deleting(folder, mut job) => match job.on_done(&mut cx.io(), done) {
+                None => self.job = Job::Deleting(folder, job),
+                Some(Err(_)) => self.retry_at = cx.now.monotonic + grace(cx),
+                Some(Ok(())) => {
+                    self.folders.remove(&folder);
+                    cx.counters.replicas_freed += 1;
+                    tracing::info!(
+                        lane = folder.lane.0,
+                        directory = folder.directory.0,
+                        "deleted the files of a replica that has left"
+                    );
+                }
+            },
         }
     }
 
     /// Records this shard's lanes that have a manifest in the directory. A directory that cannot be listed is treated
     /// as empty, which is safe because copying a replica to it would fail too.
-    fn on_searched(&mut self, cx: &Cx<'_>, directory: DirectoryId, done: DiskDone) {
+    fn on_searched(&mut self, cx: &Cx<'_>, directory: DirectoryId, files: &[ListedFile]) {
         self.searched = directory.0 + 1;
-        let DiskDone::Listed { files } = done else { return };
         let lanes = files
             .iter()
             .filter_map(|file| file.name.strip_suffix(".manifest")?.parse().ok())
@@ -186,47 +168,63 @@ impl Leftovers {
     }
 }
 
-/// The disk requests that delete a lane's segments with these names, then its vote, and then its manifest. They are
-/// returned in reverse order.
-fn deletion<'a>(
-    LaneFolder { lane, directory }: LaneFolder,
-    names: impl Iterator<Item = &'a str>,
-) -> Vec<DiskRequest> {
-    let inside = |folder: &DiskPath, name: &str| DiskPath {
-        directory,
-        relative: format!("{}/{name}", folder.relative).into(),
+/// Deletes a lane's segments, then its vote, and then its manifest.
+async fn delete(disk: Disk, LaneFolder { lane, directory }: LaneFolder) -> Result<(), DiskError> {
+    // A single-replica lane has no vote folder, and a partial copy may not have a segment folder yet.
+    let sync_if_present = async |folder| match disk.sync_folder(folder).await {
+        Err(DiskError::Missing) => Ok(()),
+        synced => synced,
     };
-    let (segments, votes) = (name::folder(directory, lane), vote_folder(directory));
-    let mut requests: Vec<_> =
-        names.map(|name| DiskRequest::Remove { path: inside(&segments, name) }).collect();
-    requests.extend([
-        DiskRequest::SyncFolder { path: segments },
-        DiskRequest::Remove { path: inside(&votes, &format!("{lane}.vote")) },
-        // A power cut may have interrupted the creation of the vote.
-        DiskRequest::Remove { path: inside(&votes, &format!("{lane}.new")) },
-        DiskRequest::SyncFolder { path: votes },
-        DiskRequest::Remove { path: name::manifest(directory, lane) },
-        DiskRequest::SyncFolder { path: name::manifests(directory) },
-    ]);
-    requests.reverse();
-    requests
+
+    let segments = name::folder(directory, lane);
+    for file in disk.list(segments.clone()).await? {
+        disk.remove(segments.join(&file.name)).await?;
+    }
+    sync_if_present(segments).await?;
+
+    let votes = vote_folder(directory);
+    disk.remove(votes.join(&format!("{lane}.vote"))).await?;
+    // A power cut may have interrupted the creation of the vote.
+    disk.remove(votes.join(&format!("{lane}.new"))).await?;
+    sync_if_present(votes).await?;
+
+    disk.remove(name::manifest(directory, lane)).await?;
+    sync_if_present(name::manifests(directory)).await
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
+    use corelog_base::io::disk::DiskRequest;
+    use corelog_base::io::time::{Now, Wall};
+    use corelog_log::{Io, OpIds};
+    use corelog_testkit::SimMemory;
+
     use super::*;
 
     #[test]
     fn deletion_takes_an_unfinished_vote_too_and_the_manifest_last() {
+        let (mut memory, mut ops) = (SimMemory::new(1), OpIds::default());
+        let mut requests = VecDeque::new();
+        let now = Now { monotonic: Monotonic(1), wall: Wall(1) };
+        let io = &mut Io { now, memory: &mut memory, disk_queue: &mut requests, ops: &mut ops };
+
         let folder = LaneFolder { lane: LaneId(5), directory: DirectoryId(0) };
-        let mut removed = Vec::new();
-        for request in deletion(folder, ["1.seg"].into_iter()).iter().rev() {
-            if let DiskRequest::Remove { path } = request {
-                removed.push(path.relative.to_string());
-            }
+        let mut job =
+            DiskJob::start(io, LEFTOVERS_OWNER, async move |disk| delete(disk, folder).await);
+        let mut done =
+            DiskDone::Listed { files: vec![ListedFile { name: "1.seg".into(), bytes: 0 }] };
+        while job.on_done(io, done).is_none() {
+            done = DiskDone::Done;
         }
+
+        let removed = requests.iter().filter_map(|(_, request)| match request {
+            DiskRequest::Remove { path } => Some(&*path.relative),
+            _ => None,
+        });
         assert_eq!(
-            removed,
+            removed.collect::<Vec<_>>(),
             ["lanes/5/1.seg", "votes/5.vote", "votes/5.new", "manifests/5.manifest"]
         );
     }

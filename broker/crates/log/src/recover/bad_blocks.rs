@@ -1,4 +1,4 @@
-//! Reads segments during recovery: piece by piece, or block by block if the device cannot read a piece.
+//! Decides what it means for recovery if the device cannot read a block.
 //!
 //! An unreadable block counts as missing, like a corrupt one. After a power failure, it is often the block that was
 //! being written, and it will never be written again, so it must not keep the log from starting.
@@ -10,60 +10,16 @@
 
 use corelog_protocol::ids::Lsn;
 
-use super::{PIECE_BYTES, Recovery, RecoveryContext, Step};
+use super::survey::Survey;
 use crate::format::{WRITE_GROUPS_START, name};
-use crate::step::{LogConfig, LogFailure, Purpose};
-use crate::store::part_reader::PartStep;
+use crate::step::LogConfig;
+use crate::store::part_reader::Part;
 
-impl Recovery {
-    pub(super) fn submit_read(
-        &mut self,
-        cx: &mut RecoveryContext<'_, '_>,
-        at: usize,
-        position: u64,
-        bytes: u64,
-    ) {
-        cx.common.counters.recovery_read_bytes += bytes;
-        self.report.bytes_read += bytes;
-        let file = self.segments[at].file;
-        let room = PIECE_BYTES.min(cx.common.config.segment_bytes);
-        let request = self.reader.read(cx.io.memory, file, position, bytes, room);
-        cx.common.request(cx.io, Purpose::Recover, request);
-    }
-
-    /// Handles a completed read. Returns true when the whole part is in memory.
-    pub(super) fn has_part(
-        &mut self,
-        cx: &mut RecoveryContext<'_, '_>,
-        at: usize,
-        has_failed: bool,
-    ) -> Result<bool, LogFailure> {
-        let file = self.segments[at].file;
-        let (step, bad_block) = self.reader.on_done(cx.io.memory, file, has_failed);
-        if let Some(position) = bad_block {
-            self.on_bad_block(&cx.common.config, at, position)?;
-        }
-        match step {
-            PartStep::Complete => return Ok(true),
-            PartStep::Retry => self.request_step(cx, self.step),
-            PartStep::Block(request) => cx.common.request(cx.io, Purpose::Recover, request),
-        }
-        Ok(false)
-    }
-
-    fn on_bad_block(
-        &mut self,
-        config: &LogConfig,
-        at: usize,
-        position: u64,
-    ) -> Result<(), LogFailure> {
-        if self.bad_blocks.contains(&(at, position)) {
-            return Ok(());
-        }
-
-        let segment = &self.segments[at];
-        if self.bad_blocks.is_empty() {
-            let file = &*name::segment(config.directory, config.lane, segment.sequence).relative;
+impl Survey {
+    /// Logs the part's first bad block, unless the scans have already reported one.
+    pub(super) fn warn_of_bad_blocks(&self, config: &LogConfig, sequence: u64, part: &Part) {
+        if let Some(position) = part.bad_blocks.first().filter(|_| self.bad_blocks.is_empty()) {
+            let file = &*name::segment(config.directory, config.lane, sequence).relative;
             tracing::warn!(
                 lane = config.lane.0,
                 file,
@@ -71,18 +27,6 @@ impl Recovery {
                 "unreadable block: treated as missing"
             );
         }
-
-        // The replay is the second read of a segment, after recovery has decided which entries survive. That decision
-        // assumed that this block was readable, so recovery has to fail. The exception is a segment that has a footer
-        // (`index`) and no entries for the shard to replay, since the footer is enough.
-        let is_needed = segment.index.as_ref().is_none_or(|index| index.replay_end > 0);
-        match self.step {
-            Step::Replay(_) if is_needed => return Err(LogFailure::Recovery),
-            // The segment has a second copy of its header.
-            Step::Header(_) => self.segments[at].has_bad_header_block = true,
-            _ => self.bad_blocks.push((at, position)),
-        }
-        Ok(())
     }
 
     /// Whether an unreadable block in a single-replica lane may have held acknowledged entries. Returns false if a
@@ -102,7 +46,7 @@ impl Recovery {
     /// Whether the block where this segment's next write group would start is unreadable. It may have contained a write
     /// group, with more after it.
     pub(super) fn is_end_unreadable(&self, at: usize) -> bool {
-        let last = self.survey.write_groups.last().filter(|found| found.segment == at);
+        let last = self.write_groups.last().filter(|found| found.segment == at);
         let next = last.map_or(WRITE_GROUPS_START, |found| found.write_group.end_position);
         self.bad_blocks.contains(&(at, next))
     }
@@ -111,9 +55,8 @@ impl Recovery {
     fn doubtful_block(&self) -> Option<(usize, u64)> {
         let is_doubtful = |(at, position): &(usize, u64)| {
             let (before, behind) = self
-                .survey
                 .write_groups
-                .split_at(self.survey.write_groups.partition_point(|found| found.segment <= *at));
+                .split_at(self.write_groups.partition_point(|found| found.segment <= *at));
             let last = before.last().map(|found| found.write_group);
             let here = before.last().filter(|found| found.segment == *at);
             let next = here.map_or(WRITE_GROUPS_START, |found| found.write_group.end_position);
@@ -126,10 +69,8 @@ impl Recovery {
             is_among_write_groups || *position == next && !is_followed
         };
         // Ignore a segment if a later startup has already recorded where it ends. `u64::MAX` means that none has.
-        let latest = self
-            .bad_blocks
-            .iter()
-            .filter(|(at, _)| self.survey.superseded_from[*at] == Lsn(u64::MAX));
+        let latest =
+            self.bad_blocks.iter().filter(|(at, _)| self.superseded_from[*at] == Lsn(u64::MAX));
         latest.copied().find(is_doubtful)
     }
 }

@@ -1,0 +1,277 @@
+//! Runs a sequence of disk requests that is written as an `async` function.
+//!
+//! There is no runtime. The job's owner polls the future once when it starts, and once for each completed request, all
+//! within the shard's step. A job is therefore as deterministic as a hand-written state machine.
+//!
+//! A future cannot borrow the log or the memory pool across steps, so a job owns its inputs and copies the bytes that
+//! it reads and writes. That suits metadata and recovery. Produce, fetch and replication do not use jobs.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+
+use corelog_base::io::disk::{DiskDone, DiskError, DiskPath, DiskRequest, FileId, ListedFile};
+use corelog_base::io::memory::{Memory, Piece};
+use corelog_remote_log::Job;
+
+use super::{Common, Io, LogFailure, OpIds, Purpose};
+
+/// A job's access to the disk. Each method submits one [`DiskRequest`] and waits for its completion. A job may have
+/// only one request in flight.
+#[derive(Clone, Debug)]
+pub struct Disk {
+    owner: u16,
+    mailbox: Rc<RefCell<Mailbox>>,
+}
+
+#[derive(Debug, Default)]
+struct Mailbox {
+    call: Option<Call>,
+    /// The result of the call, with the bytes if it was a read.
+    reply: Option<(DiskDone, Vec<u8>)>,
+    /// The shard's id counter, which the job borrows while it is polled.
+    ops: OpIds,
+}
+
+/// A request that the job is waiting for. Reads and writes get their slot when they are submitted.
+#[derive(Debug)]
+enum Call {
+    Request(DiskRequest),
+    Read { file: FileId, position: u64, len: usize },
+    Write { file: FileId, position: u64, bytes: Vec<u8> },
+}
+
+impl Disk {
+    /// Returns the file and its size in bytes.
+    pub async fn open(&self, path: DiskPath) -> Result<(FileId, u64), DiskError> {
+        let file = self.next_file();
+        match self.run(DiskRequest::Open { file, path }).await? {
+            DiskDone::Opened { bytes } => Ok((file, bytes)),
+            _ => Err(DiskError::Io),
+        }
+    }
+
+    pub async fn create(&self, path: DiskPath, bytes: u64) -> Result<FileId, DiskError> {
+        let file = self.next_file();
+        self.run(DiskRequest::Create { file, path, bytes }).await.and(Ok(file))
+    }
+
+    pub async fn read(
+        &self,
+        file: FileId,
+        position: u64,
+        len: usize,
+    ) -> Result<Vec<u8>, DiskError> {
+        self.call(Call::Read { file, position, len }).await.map(|(_, bytes)| bytes)
+    }
+
+    pub async fn write(
+        &self,
+        file: FileId,
+        position: u64,
+        bytes: Vec<u8>,
+    ) -> Result<(), DiskError> {
+        self.call(Call::Write { file, position, bytes }).await.map(drop)
+    }
+
+    pub async fn fsync(&self, file: FileId) -> Result<(), DiskError> {
+        self.run(DiskRequest::Flush { file }).await.map(drop)
+    }
+
+    pub async fn rename(&self, file: FileId, to: DiskPath) -> Result<(), DiskError> {
+        self.run(DiskRequest::Rename { file, to }).await.map(drop)
+    }
+
+    /// Errors are ignored, because anything that has to be durable is fsynced before its file is closed.
+    pub async fn close(&self, file: FileId) {
+        _ = self.run(DiskRequest::Close { file }).await;
+    }
+
+    pub async fn remove(&self, path: DiskPath) -> Result<(), DiskError> {
+        self.run(DiskRequest::Remove { path }).await.map(drop)
+    }
+
+    pub async fn make_folder(&self, path: DiskPath) -> Result<(), DiskError> {
+        self.run(DiskRequest::MakeFolder { path }).await.map(drop)
+    }
+
+    pub async fn sync_folder(&self, path: DiskPath) -> Result<(), DiskError> {
+        self.run(DiskRequest::SyncFolder { path }).await.map(drop)
+    }
+
+    pub async fn list(&self, path: DiskPath) -> Result<Vec<ListedFile>, DiskError> {
+        match self.run(DiskRequest::List { path }).await? {
+            DiskDone::Listed { files } => Ok(files),
+            _ => Err(DiskError::Io),
+        }
+    }
+
+    /// Submits any request. A write of a pool slot must be the job's first request, because the slot would leak if the
+    /// job ended before submitting it.
+    pub async fn run(&self, request: DiskRequest) -> Result<DiskDone, DiskError> {
+        self.call(Call::Request(request)).await.map(|(done, _)| done)
+    }
+
+    fn next_file(&self) -> FileId {
+        self.mailbox.borrow_mut().ops.next_file(self.owner)
+    }
+
+    async fn call(&self, call: Call) -> Result<(DiskDone, Vec<u8>), DiskError> {
+        let earlier = self.mailbox.borrow_mut().call.replace(call);
+        assert!(earlier.is_none(), "one request at a time");
+
+        let reply = || self.mailbox.borrow_mut().reply.take();
+        match poll_fn(|_| reply().map_or(Poll::Pending, Poll::Ready)).await {
+            (DiskDone::Failed(error), _) => Err(error),
+            reply => Ok(reply),
+        }
+    }
+}
+
+/// A running sequence of disk requests with the result `T`. From its start until it returns the result, a job always
+/// has exactly one request in flight.
+#[derive(Debug)]
+pub struct DiskJob<T> {
+    disk: Disk,
+    future: Job<T>,
+    /// The buffer for the read in flight.
+    read: Option<Piece>,
+}
+
+enum Progress<T> {
+    Request(DiskRequest),
+    Done(T),
+}
+
+impl<T> DiskJob<T> {
+    /// Starts `work`, which must submit at least one request. `owner` is put into the request ids (see [`OpIds`]).
+    pub fn start(io: &mut Io<'_>, owner: u16, work: impl AsyncFnOnce(Disk) -> T + 'static) -> Self {
+        let (job, request) = Self::new(io, owner, work);
+        io.disk(owner, request);
+        job
+    }
+
+    /// Called when the request in flight completes. Submits the next one, or returns the job's result.
+    pub fn on_done(&mut self, io: &mut Io<'_>, done: DiskDone) -> Option<T> {
+        self.reply(io.memory, done);
+        match self.poll(io) {
+            Progress::Request(request) => _ = io.disk(self.disk.owner, request),
+            Progress::Done(result) => return Some(result),
+        }
+        None
+    }
+
+    /// Stops the job. Call it instead of [`Self::on_done`], because the disk uses the job's buffer until then.
+    pub fn cancel(mut self, memory: &mut dyn Memory) {
+        self.reply(memory, DiskDone::Failed(DiskError::Io));
+    }
+
+    fn new(
+        io: &mut Io<'_>,
+        owner: u16,
+        work: impl AsyncFnOnce(Disk) -> T + 'static,
+    ) -> (Self, DiskRequest) {
+        let disk = Disk { owner, mailbox: Rc::default() };
+        let for_work = disk.clone();
+        let future = Job::new(async move { work(for_work).await });
+        let mut job = Self { disk, future, read: None };
+        let Progress::Request(request) = job.poll(io) else { unreachable!("a job uses the disk") };
+        (job, request)
+    }
+
+    fn reply(&mut self, memory: &mut dyn Memory, done: DiskDone) {
+        let mut bytes = Vec::new();
+        if let Some(piece) = self.read.take() {
+            if done == DiskDone::Done {
+                bytes.extend_from_slice(memory.piece(piece));
+            }
+            memory.release(piece.slot);
+        }
+        self.disk.mailbox.borrow_mut().reply = Some((done, bytes));
+    }
+
+    fn poll(&mut self, io: &mut Io<'_>) -> Progress<T> {
+        std::mem::swap(io.ops, &mut self.disk.mailbox.borrow_mut().ops);
+        let result = self.future.poll();
+        let mut mailbox = self.disk.mailbox.borrow_mut();
+        std::mem::swap(io.ops, &mut mailbox.ops);
+        if let Some(result) = result {
+            return Progress::Done(result);
+        }
+
+        Progress::Request(match mailbox.call.take().expect("a job waits only for the disk") {
+            Call::Request(request) => request,
+            Call::Read { file, position, len } => {
+                let piece = self.read.insert(Piece::new(io.memory.allocate(len), 0, len));
+                DiskRequest::Read { file, position, slot: piece.slot, len: piece.len }
+            }
+            Call::Write { file, position, bytes } => {
+                let Piece { slot, len, .. } = io.memory.copy_in(&bytes);
+                DiskRequest::Write { file, position, slot, len }
+            }
+        })
+    }
+}
+
+/// Holds the [`DiskJob`] of one part of the log, if it has one. An error in the job fails the log, and a failed log
+/// cancels its jobs, so that it writes nothing more.
+#[derive(Debug)]
+pub struct LogJob<T>(Option<(Purpose, DiskJob<Result<T, LogFailure>>)>);
+
+impl<T> Default for LogJob<T> {
+    fn default() -> Self {
+        Self(None)
+    }
+}
+
+impl<T> LogJob<T> {
+    pub fn is_running(&self) -> bool {
+        self.0.is_some()
+    }
+
+    pub fn start(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        purpose: Purpose,
+        work: impl AsyncFnOnce(Disk) -> Result<T, LogFailure> + 'static,
+    ) {
+        assert!(!self.is_running(), "one job at a time");
+        let (job, request) = DiskJob::new(io, common.config.owner, work);
+        common.request(io, purpose, request);
+        self.0 = Some((purpose, job));
+    }
+
+    /// Called when the request in flight completes. Returns the result if the job has succeeded.
+    pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: DiskDone) -> Option<T> {
+        if common.failure.is_some() {
+            self.cancel(io.memory);
+        }
+        let (purpose, mut job) = self.0.take()?;
+        job.reply(io.memory, done);
+        match job.poll(io) {
+            Progress::Request(request) => {
+                common.request(io, purpose, request);
+                self.0 = Some((purpose, job));
+            }
+            Progress::Done(Ok(result)) => return Some(result),
+            Progress::Done(Err(failure)) => common.fail(failure),
+        }
+        None
+    }
+
+    /// See [`DiskJob::cancel`].
+    pub fn cancel(&mut self, memory: &mut dyn Memory) {
+        if let Some((_, job)) = self.0.take() {
+            job.cancel(memory);
+        }
+    }
+}
+
+/// Lets a job use `?` on requests that change the disk.
+impl From<DiskError> for LogFailure {
+    fn from(_: DiskError) -> Self {
+        Self::Write
+    }
+}
