@@ -158,7 +158,9 @@ fn own_address(request: &Request<'_>, config: &Config) -> Result<String, ConfigE
         {
             Ok(config.listen.to_string())
         }
-        None => Err(ConfigError("Say with --address where the new brokers reach this one.".into())),
+        None => Err(ConfigError(
+            "Use --address to specify where the new brokers reach this one.".into(),
+        )),
     }
 }
 

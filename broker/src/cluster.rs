@@ -299,7 +299,9 @@ fn consecutive_addresses(first: SocketAddr, count: usize) -> Result<Vec<SocketAd
     let port = |at: usize| u16::try_from(usize::from(first.port()) + at).ok();
     let address = |at| port(at).map(|port| SocketAddr::new(first.ip(), port));
     (0..count).map(address).collect::<Option<_>>().ok_or_else(|| {
-        StartError::Config(ConfigError(format!("There are no {count} ports from {first} on.")))
+        StartError::Config(ConfigError(format!(
+            "There is no room for {count} ports starting at {first}."
+        )))
     })
 }
 

@@ -52,7 +52,7 @@ pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
     let mut config = Config::parse(&text)?;
     if config.has_key() {
         let sentence = format!(
-            "{} names a key already: change it with `corelogd rotate-key`.",
+            "{} already names a key: change it with `corelogd rotate-key`.",
             file.display()
         );
         return Err(ConfigError(sentence).into());
@@ -61,7 +61,7 @@ pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
     let secured = with_key(&text);
     if Config::parse(&secured).as_ref() != Ok(&config) {
         let sentence = format!(
-            "Cannot add the key to {}: write its settings of security as a table [security].",
+            "Cannot add the key to {}: write its security settings as a [security] table.",
             file.display()
         );
         return Err(ConfigError(sentence).into());
@@ -131,7 +131,7 @@ pub(crate) fn load_profile(path: &Path) -> Result<Profile, StartError> {
     let text = SecretString::from(fs::read_to_string(path).map_err(failed)?);
     // Parse the text directly, because `Profile::load` would rewrite a relative path in the profile.
     Profile::from_toml(text.expose_secret())
-        .map_err(|error| ConfigError(format!("{} is no valid {error}.", path.display())).into())
+        .map_err(|error| ConfigError(format!("{} is not a valid {error}.", path.display())).into())
 }
 
 pub(crate) fn save_profile(path: &Path, profile: &Profile) -> Result<(), StartError> {
@@ -160,7 +160,7 @@ pub(crate) fn write_public(path: &Path, text: &str) -> Result<(), StartError> {
 fn refuse_existing(paths: &[&Path]) -> Result<(), ConfigError> {
     match paths.iter().find(|path| path.symlink_metadata().is_ok()) {
         Some(path) => Err(ConfigError(format!(
-            "{} exists, and a running cluster may need it: move it away, or choose another place.",
+            "{} exists, and a running cluster may need it: move it away, or choose another path.",
             path.display()
         ))),
         None => Ok(()),
@@ -217,7 +217,7 @@ pub(crate) fn with_port(host: &str) -> Result<String, ConfigError> {
     };
     if !corelog_driver::config::is_reachable_address(&address) {
         return Err(ConfigError(format!(
-            "{host:?} is no address of a broker: write a host name or an IP address, with or without :PORT."
+            "{host:?} is not a broker address: write a host name or an IP address, with or without :PORT."
         )));
     }
     Ok(address)
@@ -284,7 +284,7 @@ mod tests {
         assert_eq!(config.listen.to_string(), "0.0.0.0:7420");
         for host in ["", "0.0.0.0", "a b", "a\"b", "a:0", "a:b", "http://a"] {
             let error = config_text(&[host.to_owned()]).expect_err(host);
-            assert!(error.0.contains("is no address of a broker"), "{error}");
+            assert!(error.0.contains("is not a broker address"), "{error}");
         }
     }
 

@@ -109,7 +109,7 @@ fn effect(key: ConfigKey) -> &'static str {
              `acks=all` always waits for a majority."
         }
         ConfigKey::REMOTE_STORAGE_ENABLE => {
-            "Lets old records leave the disks. With a bucket the default is `true`, and a topic \
+            "Lets old records be evicted from the disks. With a bucket the default is `true`, and a topic \
              with `false` is still uploaded."
         }
         ConfigKey::DEAD_LETTER_GROUP_ENABLE => {
@@ -145,7 +145,7 @@ fn effect(key: ConfigKey) -> &'static str {
         }
         ConfigKey::KAFKA_FACTOR => {
             "The most replicas that Kafka's port lists for a partition. It does not change the \
-             number of copies."
+             replication factor."
         }
         ConfigKey::POOL => {
             "The [pool of reserved cores](../operating/pools.md) that serves the topic. It is set \

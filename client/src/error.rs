@@ -136,7 +136,7 @@ pub enum Error {
     /// Retention or a trim deleted these offsets (end exclusive) before the group read them. The member resumes
     /// automatically.
     #[error("offsets {first} to {} were deleted before the group read them; reading continues \
-        behind them", .end.0.saturating_sub(1))]
+        after them", .end.0.saturating_sub(1))]
     RecordsLost { first: Offset, end: Offset },
     /// This range (end exclusive) is corrupt on the broker. Reads may continue at `end`.
     #[error("offsets {first}..{end} are corrupt on the broker")]

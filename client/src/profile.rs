@@ -349,7 +349,7 @@ fn parse(text: &str) -> Result<Profile, String> {
         );
     }
     if text.lines().any(|line| line.starts_with("bootstrap.servers")) {
-        return Err("the file has settings for Kafka's clients".into());
+        return Err("the file has settings for Kafka clients".into());
     }
     // The parser's own message quotes the line, which may contain the password.
     let table = text.parse::<Table>().map_err(|error| {

@@ -181,7 +181,7 @@ impl<'a> ShardLayout<'a> {
             );
         }
         if has_repeats(pools.clone().map(|pool| pool.name)) {
-            return Err("each pool needs a name of its own");
+            return Err("each pool needs a unique name");
         }
         if has_repeats(pools.filter_map(|pool| pool.disk)) {
             return Err("two pools cannot reserve the same data directory");

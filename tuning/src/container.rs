@@ -11,8 +11,8 @@ pub fn check_directory(directory: &Path) -> Option<Finding> {
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
     let place = transient_place(directory, &mounts)?;
     Some(Topic::Directory.advice(format!(
-        "Data directory {path} is in {place}, so its records will end with the container: \
-         mount a lasting volume there, as with `--volume corelog:{path}`.",
+        "Data directory {path} is in {place}, so its records will be lost with the container: \
+         mount a persistent volume there, as with `--volume corelog:{path}`.",
         path = directory.display()
     )))
 }

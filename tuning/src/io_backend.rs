@@ -88,8 +88,8 @@ pub fn check_io_uring() -> Result<(), Finding> {
 pub fn cure_of_shortage(error: &io::Error) -> Option<&'static str> {
     match error.raw_os_error()? {
         libc::ENOMEM => Some(MEMLOCK_CURE),
-        libc::EMFILE | libc::ENFILE => Some("raise the limit of open files"),
-        libc::EAGAIN => Some("raise the limit of threads"),
+        libc::EMFILE | libc::ENFILE => Some("raise the open file limit"),
+        libc::EAGAIN => Some("raise the thread limit"),
         libc::ENOENT => Some("check that /sys is mounted"),
         _ => None,
     }

@@ -158,7 +158,7 @@ pub fn inspect(wanted: &Wanted) -> Report {
         }
         if directory.logical_block_bytes > 4096 {
             findings.push(Topic::DirectIo.refusal(format!(
-                "Directory {path} is on a device with {}-byte logical blocks and commits are \
+                "Directory {path} is on a device with {}-byte logical blocks and write groups are \
                      aligned to 4096: use a device with blocks of at most 4096 bytes.",
                 directory.logical_block_bytes
             )));

@@ -35,7 +35,7 @@ pub fn pin_to_any(cpus: &[usize]) -> io::Result<()> {
     let mut set = CpuSet::new();
     for &cpu in cpus {
         if cpu >= CpuSet::MAX_CPU {
-            return Err(io::Error::other(format!("cpu {cpu} is beyond what a cpu set can name")));
+            return Err(io::Error::other(format!("cpu {cpu} does not fit in a cpu set")));
         }
         set.set(cpu);
     }

@@ -156,7 +156,7 @@ pub fn parse_trace(text: &str) -> Result<Vec<u64>> {
             continue;
         }
         let Ok(seconds @ 0.0..f64::INFINITY) = line.parse::<f64>() else {
-            bail!("line {number}: `{line}` is no time in seconds");
+            bail!("line {number}: `{line}` is not a time in seconds");
         };
         // Round, so that a trace that was written out reads back with the same times.
         let time = (seconds * SECOND).round() as u64;
@@ -252,8 +252,8 @@ mod tests {
     #[test]
     fn an_invalid_line_of_a_trace_is_reported_with_its_number() {
         let error = |text| parse_trace(text).unwrap_err().to_string();
-        assert_eq!(error("0\nsoon\n"), "line 2: `soon` is no time in seconds");
-        assert_eq!(error("1\n-1"), "line 2: `-1` is no time in seconds");
+        assert_eq!(error("0\nsoon\n"), "line 2: `soon` is not a time in seconds");
+        assert_eq!(error("1\n-1"), "line 2: `-1` is not a time in seconds");
         assert_eq!(error("1\n0.5"), "line 2: 0.5 is earlier than the line before");
         assert_eq!(error("# nothing\n"), "there is no time in it");
     }

@@ -61,7 +61,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
         screen.say("io_uring is not available. `corelog-tune inspect` says how to get it.");
     }
 
-    screen.say("\n1. Calm. Each record is flushed to the disk before it is acknowledged.");
+    screen.say("\n1. Calm. Each record is fsynced to disk before it is acknowledged.");
     screen.say(&text::calm(&calm::measure(&folder.join("calm"), calm, &screen)?));
 
     // All brokers share the CPUs and the disk, so more shards would only contend with each other.

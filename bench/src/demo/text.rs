@@ -36,7 +36,7 @@ pub fn calm(figures: &Figures) -> String {
         row("Highest rate, 1 KiB", "MB/s", "records/s", ""),
         row("  the disk alone", &disk, "", ""),
         throughput("  1 broker, one core", rate.one),
-        throughput("  3 brokers, one disk", rate.three) + " for each copy",
+        throughput("  3 brokers, one disk", rate.three) + " per replica",
     ];
     if steal_percent > STEAL_PERCENT_MAX {
         lines.push(format!(
@@ -119,7 +119,7 @@ mod tests {
         assert!(lines[4].contains("12.00 ms 130.00 ms   60 x"), "{text}");
         assert!(lines[4].ends_with("no answer in time"), "{text}");
         assert!(lines[7].ends_with("1,024 1,000,000  50 % of the disk"), "{text}");
-        assert!(lines[8].ends_with("512   500,000  25 % of the disk for each copy"), "{text}");
+        assert!(lines[8].ends_with("512   500,000  25 % of the disk per replica"), "{text}");
         assert!(lines[9].contains("NOISY") && lines[9].contains("12 %"), "{text}");
         assert!(lines.iter().all(|line| line.chars().count() <= 80), "{text}");
     }

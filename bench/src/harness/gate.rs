@@ -84,7 +84,9 @@ impl FromStr for Objective {
             is_valid.then_some(Self { kind, quantile: percent / 100.0, nanos })
         };
         parse().ok_or_else(|| {
-            format!("`{text}` is no objective: write it as \"p99 < 2ms\" or \"reader p99 < 50ms\"")
+            format!(
+                "`{text}` is not an objective: write it as \"p99 < 2ms\" or \"reader p99 < 50ms\""
+            )
         })
     }
 }

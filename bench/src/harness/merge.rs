@@ -123,7 +123,7 @@ fn check_parts(folders: &[PathBuf], parts: &[Stored]) -> Result<()> {
     for (folder, Stored { outcome, .. }) in folders.iter().zip(parts) {
         let name = folder.display();
         let member = outcome.membership.as_ref().with_context(|| {
-            format!("{name} is no part of a common load: it has not run with --start-at")
+            format!("{name} is not part of a common load: it has not run with --start-at")
         })?;
 
         let (first_folder, first) = known.first().copied().unwrap_or((folder, member));

@@ -28,7 +28,7 @@ const LATE_SHARE_MAX: f64 = 0.03;
     mut_arg("rate", |rate| rate.hide(true)),
     mut_arg("in_flight", |in_flight| in_flight.hide(true)),
     mut_arg("duration", |duration| duration.help("Length of each trial with its warm-up (default: 5s)")),
-    mut_arg("warm_up", |warm_up| warm_up.help("First part of that time, which is in no figure (default: a fifth)"))
+    mut_arg("warm_up", |warm_up| warm_up.help("First part of that time, which is not measured (default: a fifth)"))
 )]
 pub struct Arguments {
     /// As for `run`. Its schedule and its faults are not used

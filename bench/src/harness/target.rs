@@ -242,7 +242,7 @@ impl Session {
             let records = &scenario.records;
             ensure!(
                 !target.broker.is_empty(),
-                "--driver needs a broker that runs already: --broker HOST:PORT"
+                "--driver needs a broker that is already running: --broker HOST:PORT"
             );
             ensure!(
                 records.compression == Compression::None,

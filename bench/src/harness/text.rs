@@ -15,7 +15,7 @@ pub const DISK_READ: &str = "bytes read from the disk per byte delivered";
 /// Included in every closed-loop report.
 pub const CLOSED: &str = "Closed loop: each answer triggers the next record, so a slow broker \
     gets less load. A pause is one slow answer, however many users would have waited for it. \
-    Service time is no latency, and no latency is reported.";
+    Service time is not latency, and no latency is reported.";
 
 /// Included in a report with a backlog if the brokers' processes are unknown.
 pub const PERHAPS_CACHED: &str =

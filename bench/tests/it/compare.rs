@@ -23,7 +23,7 @@ fn recorded_run_with_one_frozen_second_is_worse() {
         let printed = exits(code, &mut measuring(&["compare", a, b], folder.path()));
         assert!(printed.contains(conclusion), "{printed}");
     }
-    fails(bench(&["compare", CALM, "nowhere"]), "nowhere is no folder of a result");
+    fails(bench(&["compare", CALM, "nowhere"]), "nowhere is not a result folder");
 }
 
 /// The verdict depends on the machine, but it must always agree with the exit code.

@@ -64,12 +64,12 @@ fn a_freeze_shows_in_every_open_loop_and_in_no_closed_loop() {
                 "{name}: {slow} of {count} records took half a second"
             );
             assert!(
-                printed.contains("CLOSED LOOP") && printed.contains("is no latency"),
+                printed.contains("CLOSED LOOP") && printed.contains("is not latency"),
                 "{printed}"
             );
             let page = folder.path().join(name).join("report.html");
             let page = std::fs::read_to_string(page).unwrap();
-            assert!(page.contains("closed loop") && page.contains("is no latency"));
+            assert!(page.contains("closed loop") && page.contains("is not latency"));
         }
     }
     assert!(open >= 9 && closed >= 1, "{open} open and {closed} closed loops");

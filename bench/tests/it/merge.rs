@@ -57,7 +57,7 @@ fn merged_report_has_all_samples_and_a_missing_or_foreign_folder_is_named() {
     fails(merge(&["1"]), "the folder of --part 2/2 is missing");
     fails(merge(&["1", "3"]), "3/result.json");
     fails(merge(&["1", "2", "2"]), "2 and 2 are the same part");
-    fails(merge(&["1", "sum"]), "sum is no part of a common load");
+    fails(merge(&["1", "sum"]), "sum is not part of a common load");
 
     let mut foreign = result(&path("2"));
     foreign["membership"]["start"] = "2020-01-01T00:00:00Z".into();

@@ -32,7 +32,11 @@ const WARNINGS_MAX: usize = 8;
 static VIEWS: LazyLock<Vec<View>> = LazyLock::new(|| {
     vec![
         View::new("session", viewer::session, "The user who is logged in."),
-        View::new("health", overview::health, "This broker's findings, and their recent changes."),
+        View::new(
+            "health",
+            overview::health,
+            "This broker's health problems, and their recent changes.",
+        ),
         View::new("brokers", overview::brokers, "The latest report of each broker."),
         View::new("lanes", overview::lanes, "A page of lanes. The filter is a number or a state."),
         View::new("lane", overview::lane, "The traffic of a lane, and its busiest partitions."),

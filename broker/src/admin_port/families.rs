@@ -54,12 +54,12 @@ families! {
         SHARD_POOL_INFO [shard, pool] "1 for each shard of this broker that is reserved for a pool.";
         HEALTH_STATE [] "Health of the cluster: 0 healthy, 1 degraded, 2 critical.";
         HEALTH_FINDINGS [condition] "Current problems of the cluster, as this broker sees them.";
-        HEALING_STATE [state] "The present work of healing, or its reason for none: 1 for that state.";
-        HEALING_REPLICAS_LOST [] "Replicas that are given up, and not rebuilt yet.";
+        HEALING_STATE [state] "What self-healing is doing, or why it is idle: 1 for the current state.";
+        HEALING_REPLICAS_LOST [] "Replicas that are considered lost and have not been rebuilt yet.";
         READY [] "Whether this broker is ready for clients.";
-        PEER_REACHABLE [peer] "Whether this broker gets the reports of a broker.";
-        PEER_CLOCK_OFFSET_SECONDS [peer] "Distance by which a broker's clock is ahead of this one's.";
-        TOPICS [] "Topics of the cluster.";
+        PEER_REACHABLE [peer] "Whether this broker receives reports from a broker.";
+        PEER_CLOCK_OFFSET_SECONDS [peer] "How far a broker's clock is ahead of this broker's clock.";
+        TOPICS [] "Topics in the cluster.";
         STDERR_DROPPED_LINES_TOTAL [] "Log lines that were dropped because stderr was blocked or has failed.";
     }
 
@@ -72,8 +72,8 @@ families! {
         DISK_USED_BYTES [directory] "Size of the logs in a data directory.";
         DISK_FREE_BYTES [directory] "Free space above the reserve.";
         DISK_UNTIL_FULL_SECONDS [directory] "Time until the free space is used up. Absent if the data does not grow.";
-        QUOTA_DISK_LIMIT_BYTES [topics] "Limit of a quota on disk space.";
-        QUOTA_DISK_USED_BYTES [topics] "Size of one copy of the records under a quota, in the whole cluster.";
+        QUOTA_DISK_LIMIT_BYTES [topics] "Limit of a disk quota.";
+        QUOTA_DISK_USED_BYTES [topics] "Size of one replica of the records under a quota, in the whole cluster.";
     }
 
     "usage" {
@@ -93,42 +93,44 @@ families! {
         LANE_STORED_BYTES [lane] "Live bytes of this broker's replicas.";
         LANES_OMITTED [] "Number of lanes that have no series, because of admin.series_max.";
         REPLICA_LAG_ENTRIES [lane, broker]
-            "Entries that this broker has as leader, and that a replica has not flushed. Absent if the replica takes no part.";
+            "Entries that this broker has as leader, and that a replica has not fsynced. Absent if the replica \
+             is not participating.";
         REPLICAS_OMITTED [] "Number of replicas that have no series, because of admin.series_max.";
     }
 
     "consumers" {
         GROUP_MEMBERS [group] "Members of a consumer group.";
         GROUP_LAG_RECORDS [group, topic]
-            "Records behind a group's committed offsets. Its further topics are summed up as (other).";
+            "Records behind a group's committed offsets. Topics without their own series are summed as (other).";
         GROUP_LAG_SECONDS [group, topic] "Age of the oldest record behind a group's committed offsets.";
         GROUP_LOST_RECORDS [group, topic] "Records that were deleted before a group read them, since its last reset.";
         GROUPS_LAG_UNKNOWN [] "Groups whose lag could not be looked up in time.";
         GROUPS_OMITTED [] "Number of groups that have no series, because of admin.series_max.";
         QUEUE_RECORDS [topic, queue, state] "Unfinished records of a queue.";
         QUEUE_OVERDUE_SECONDS [topic, queue]
-            "Time for which the oldest due record of a queue has waited for a worker.";
+            "How long the oldest due record of a queue has waited for a worker.";
         QUEUE_FINISHED_RECORDS_TOTAL [topic, queue, outcome] "Finished records since the creation of a queue.";
         QUEUE_TOPICS_UNKNOWN [] "Topics whose queues could not be looked up in time.";
         QUEUES_OMITTED [] "Number of queues that have no series, because of admin.series_max.";
     }
 
     "accounts" {
-        RESOURCE_FILL_RATIO [shard, resource] "Nearness of a shared resource to its first refusal, from 0 to 1.";
-        ACCOUNT_SHARE_RATIO [account] "Used part of an account's share, in its fullest resource and shard.";
-        ACCOUNT_WORK_CORES [account] "Estimated processor time per second that an account has lately caused.";
+        RESOURCE_FILL_RATIO [shard, resource] "How close a shared resource is to refusing requests, from 0 to 1.";
+        ACCOUNT_SHARE_RATIO [account] "Fraction of an account's share in use, in its fullest resource and shard.";
+        ACCOUNT_WORK_CORES [account] "Estimated CPU time per second that an account has recently used.";
         ACCOUNT_CONNECTIONS [account] "Open connections of an account.";
         ACCOUNT_MEMORY_BYTES [account, use] "Memory that an account holds.";
     }
 
     "bucket" {
-        BUCKET_STATE [state] "The cluster's relation to its bucket: 1 for that state.";
-        BUCKET_HELD [] "Whether an operator keeps all restore points and objects.";
+        BUCKET_STATE [state] "The cluster's relation to its bucket: 1 for the current state.";
+        BUCKET_HELD [] "Whether an operator has put a hold on all restore points and objects.";
         RESTORE_POINT_AGE_SECONDS [] "Age of the newest restore point.";
-        BUCKET_BACKLOG_BYTES [] "Estimate of the bytes of the led lanes that are not uploaded yet.";
-        BUCKET_STORED_BYTES [part] "Bytes of the led lanes in the bucket, without unused objects.";
-        BUCKET_EVICTED_PARTITIONS [] "Led partitions that have records only in the bucket.";
-        BUCKET_REQUESTS_TOTAL [kind] "Requests to the bucket, without their retries.";
+        BUCKET_BACKLOG_BYTES [] "Estimated bytes not yet uploaded, in the lanes that this broker leads.";
+        BUCKET_STORED_BYTES [part] "Bytes in the bucket for the lanes that this broker leads, excluding unused \
+            objects.";
+        BUCKET_EVICTED_PARTITIONS [] "Partitions led by this broker that have records only in the bucket.";
+        BUCKET_REQUESTS_TOTAL [kind] "Requests to the bucket, excluding retries.";
         BUCKET_FAILED_REQUESTS_TOTAL [] "Requests that have failed after all retries.";
         BUCKET_DELETED_OBJECTS_TOTAL [] "Objects that were deleted.";
         BUCKET_UPLOADED_BYTES_TOTAL [] "Bytes sent to the bucket.";
@@ -137,8 +139,8 @@ families! {
 
     "security" {
         CERTIFICATE_EXPIRY_SECONDS [setting] "Time until the first certificate in a setting's file expires.";
-        AUDIT_EVENTS_TOTAL [] "Events for the audit log, with repeats and dropped ones.";
-        AUDIT_DROPPED_EVENTS_TOTAL [] "Events that are in no line of the audit log.";
+        AUDIT_EVENTS_TOTAL [] "Audit events, including repeated and dropped ones.";
+        AUDIT_DROPPED_EVENTS_TOTAL [] "Audit events that were dropped without being logged.";
         AUDIT_UNSTORED_EVENTS_TOTAL []
             "Events that are in the broker's log, but were dropped before the topic __audit.";
     }

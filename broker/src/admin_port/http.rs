@@ -34,7 +34,7 @@ pub enum HttpError {
     UnknownHost,
     #[error("not found")]
     NotFound,
-    #[error("this path does not take this method")]
+    #[error("this path does not support this method")]
     Method,
     #[error("this path makes a change, so it needs a POST")]
     PostRequired,
@@ -53,10 +53,10 @@ pub enum HttpError {
     /// The message names the principal and the missing permission.
     #[error("{0}")]
     Denied(String),
-    #[error("this console changes nothing, because `admin.read_only` is set")]
+    #[error("this console is read-only, because `admin.read_only` is set")]
     ReadOnly,
     #[error(
-        "this broker has no contact with a quorum, so it cannot know this, and can change nothing"
+        "this broker has no contact with a quorum, so it cannot know this, and cannot make changes"
     )]
     NoQuorum,
     #[error(

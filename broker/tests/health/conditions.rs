@@ -81,11 +81,11 @@ fn first_start_names_the_awaited_brokers() {
         &one,
         DEGRADED,
         "broker_not_ready",
-        &format!("waits for brokers 2 ({}), 3 ({})", two.address, three.address),
+        &format!("waiting for brokers 2 ({}), 3 ({})", two.address, three.address),
     );
     assert_eq!((one.get("/livez").status, one.get("/readyz").status), (200, 503));
     two.start();
-    operator.sees(&one, DEGRADED, "broker_not_ready", "waits for broker 3");
+    operator.sees(&one, DEGRADED, "broker_not_ready", "waiting for broker 3");
     three.start();
     operator.sees_the_end(&one);
     assert!(one.status(&["--all"]).contains("LEADER"));
@@ -107,7 +107,7 @@ fn dead_brokers_are_reported_also_without_a_quorum_and_after_a_restart() {
         one,
         DEGRADED,
         "quorum_at_risk",
-        "one more failure stops the metadata and lanes 1, 2, 3 (topic orders)",
+        "one more failure would stop the metadata and lanes 1, 2, 3 (topic orders)",
     );
     operator.sees(
         one,
@@ -139,7 +139,7 @@ fn frozen_broker_is_unreachable_although_its_connections_stay_open() {
     operator.sees(&brokers[0], DEGRADED, "broker_unreachable", "broker 3");
     signal("CONT");
     operator.sees_the_end(&brokers[0]);
-    until(|| brokers[2].log(), |log| log.contains("this process stood still"));
+    until(|| brokers[2].log(), |log| log.contains("this process was paused"));
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn connections_above_the_limit_are_reported() {
         &brokers[0],
         DEGRADED,
         "connections_refused",
-        &format!("broker 3 ({}) refuses connections", brokers[2].address),
+        &format!("broker 3 ({}) is refusing connections", brokers[2].address),
     );
     drop(crowd);
     operator.sees_the_end(&brokers[0]);
@@ -409,7 +409,7 @@ fn group_that_stalls_at_a_record_or_has_lost_records_is_named() {
         &brokers[0],
         DEGRADED,
         "group_stuck",
-        "does not get past offset 0 of topic t, partition 0",
+        "cannot get past offset 0 of topic t, partition 0",
     );
     assert!(brokers[0].log().contains("reason=\"processing exceeded processing_max\""));
     drop(stalled);
@@ -458,7 +458,7 @@ fn single_copies_on_three_brokers_are_reported_until_they_are_replicated() {
     let client = start(&mut brokers);
     // As if `cluster replicas 3` had been interrupted after its first step.
     client.admin().operate(&corelog::cluster::Operation::SetReplicas { count: 3 }).unwrap();
-    operator.sees(&brokers[0], DEGRADED, "too_few_replicas", "only 1 copy of lanes 1, 2, 3");
+    operator.sees(&brokers[0], DEGRADED, "too_few_replicas", "only 1 replica of lanes 1, 2, 3");
     assert_eq!(brokers[0].json(&["cluster", "replicas", "3"])["done"], true);
     operator.sees_the_end(&brokers[0]);
 }

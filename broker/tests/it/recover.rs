@@ -109,7 +109,7 @@ fn recovery_keeps_the_files_of_replicas_that_had_just_left() {
     let survivor = root.path().join("1");
     let recovery = prepare(std::slice::from_ref(&survivor), false).unwrap();
     let report = recovery.to_string();
-    assert!(report.contains("had left") && !report.contains("starts empty"), "{report}");
+    assert!(report.contains("had been removed") && !report.contains("starts empty"), "{report}");
     recovery.carry_out().unwrap();
     assert_eq!(run(&small_config(&survivor), |client| count(client, "orders")), 60);
 }

@@ -64,8 +64,8 @@ impl Cause {
             ),
             Self::ZeroFilling => (
                 "zero-filling",
-                "Commits waited for the disk while it filled new space with zeros.",
-                "Send larger batches: commits above 16 KiB need no zeros. Segments that retention frees are \
+                "Writes waited for the disk while it filled new space with zeros.",
+                "Send larger batches: write groups above 16 KiB need no zeros. Segments that retention frees are \
                  reused without zeros. Check the disk's bandwidth limit.",
             ),
             Self::SegmentRoll => (
@@ -75,13 +75,13 @@ impl Cause {
             ),
             Self::Cleaning => (
                 "cleaning",
-                "Commits waited for the disk while the cleaner used it.",
+                "Writes waited for the disk while the cleaner used it.",
                 "Run `corelog cleaner pause` before a peak, and `resume` after it. A longer \
-                 `--compaction-lag-max` or a faster disk helps for good.",
+                 `--compaction-lag-max` or a faster disk is a permanent fix.",
             ),
             Self::FlushStall => (
                 "flush stall",
-                "The leader's disk was slow to write or flush.",
+                "The leader's disk was slow to write or fsync.",
                 "Look for other users of the disk and for exhausted I/O credits. `corelog-tune probe` measures \
                  the disk, and finds the faster `log.flush`. The pause of a quota counts here too: see \
                  `corelog quota list`.",
@@ -89,13 +89,13 @@ impl Cause {
             Self::SlowFollowers => (
                 "slow followers",
                 "The leader waited for a quorum.",
-                "Compare the flush times of the followers in `corelog top`, and check the network between the \
+                "Compare the fsync times of the followers in `corelog top`, and check the network between the \
                  brokers.",
             ),
             Self::SlowSender => (
                 "slow sender",
                 "The bytes of the batch arrived slowly.",
-                "Check the network and the processor of the producer, or send smaller batches.",
+                "Check the producer's network and CPU, or send smaller batches.",
             ),
         };
         Advice { name, meaning, cure }

@@ -486,7 +486,7 @@ impl Change for PruneGroups {
         }
         if self.idle.is_none() {
             preview = preview.note(
-                "A running consumer that assigns its own partitions is no member. \
+                "A running consumer that assigns its own partitions is not a member. \
                  An idle time spares its group.",
             );
         }

@@ -495,10 +495,10 @@ impl Operation for RedriveJobs {
                     "dead letters that are too large to be sent back: {}, the first at {first}",
                     too_large.len()
                 ),
-                "read them with `corelog consume`, and send their jobs anew",
+                "read them with `corelog consume`, and send their jobs again",
             )),
             None if *redriven < self.letters.len() as u64 => Err(ErrorKind::NotFound.error(
-                "some of these are no dead letters of this queue, or were sent back before",
+                "some of these are not dead letters of this queue, or were sent back before",
                 "use the offsets of the dead-letter topic, not those of the jobs",
             )),
             None => Ok(()),

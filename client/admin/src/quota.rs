@@ -57,7 +57,7 @@ impl Selection {
             (user, Some(id), None) => Ok(Some(QuotaEntity::Client { user, id: id.into() })),
             (None, None, Some(topic)) => Ok(Some(QuotaEntity::Topics(Pattern::from_text(topic)))),
             _ => Err(ErrorKind::Input
-                .error("the quota of a topic holds for all clients", "name only the topic")),
+                .error("the quota of a topic applies to all clients", "name only the topic")),
         }
     }
 
@@ -164,7 +164,9 @@ impl SetQuotas {
         // Accounts are shown as `loader-*@10.0.0.7`. A quota with such a name would match no client.
         if let Some(id) = entity.client_id().filter(|id| is_account_name(id)) {
             return Err(ErrorKind::Input.error(
-                format!("{id:?} names an account or a prefix, but a quota holds for one client id"),
+                format!(
+                    "{id:?} names an account or a prefix, but a quota applies to one client id"
+                ),
                 "give an id as `corelog clients` shows it, or '*' for each id",
             ));
         }

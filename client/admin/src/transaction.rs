@@ -193,7 +193,7 @@ impl Change for AbortTransaction {
         );
         Ok(Preview::default()
             .loss(count, "transactions", text)
-            .note("Its producer gets an error, which is final for some of Kafka's clients."))
+            .note("Its producer gets an error, which is fatal for some Kafka clients."))
     }
 }
 

@@ -93,7 +93,7 @@ impl Audit {
     /// Prints a line if it passes the filters. Lines from different brokers are not sorted by time, so each is checked.
     fn print(&self, output: &mut Output, time_ms: i64, json: &[u8]) -> Result<()> {
         let Ok(line @ Value::Object(_)) = serde_json::from_slice(json) else {
-            output.warn(format!("skipping a record of {AUDIT_TOPIC} that is no audit line"));
+            output.warn(format!("skipping a record of {AUDIT_TOPIC} that is not an audit line"));
             return Ok(());
         };
         let is_among = |wanted: &[String], field: &str| {

@@ -208,7 +208,7 @@ fn effect(operation: &Operation) -> String {
         Operation::AddLanes { broker, up_to } => {
             format!("there are {up_to} lanes, and broker {broker} leads the new ones")
         }
-        Operation::SetReplicas { count } => format!("the number of copies is set to {count}"),
+        Operation::SetReplicas { count } => format!("the replication factor is set to {count}"),
         Operation::MoveReplica { lane, broker, disk } => {
             format!("lane {lane} is on disk {disk} of broker {broker}")
         }
@@ -220,7 +220,7 @@ fn effect(operation: &Operation) -> String {
         }
         Operation::SetCopyRate { bytes_per_second } => {
             format!(
-                "each lane is copied at up to {}, besides its new records",
+                "each lane is copied at up to {}, in addition to its new records",
                 rate(*bytes_per_second)
             )
         }
@@ -314,7 +314,7 @@ fn print_tables(output: &mut Output, status: &ClusterStatusReply) -> Result<()> 
     )?;
     writeln!(
         output,
-        "cluster version {}; copies wanted: {}",
+        "cluster version {}; replicas wanted: {}",
         status.cluster_version, status.replicas_wanted
     )?;
     if !status.voters.is_empty() {

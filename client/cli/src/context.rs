@@ -36,7 +36,7 @@ impl Context {
         let builder = self.delivery_timeout.into_iter().fold(builder, Builder::connect_timeout);
         set(builder).connect().map_err(|error| match error.kind() {
             ErrorKind::InvalidInput => Failure::new(Exit::Input, error)
-                .fix("use HOST:PORT, as in 127.0.0.1:7420, and commas between several"),
+                .fix("use HOST:PORT, as in 127.0.0.1:7420, and separate addresses with commas"),
             ErrorKind::InvalidData => Failure::new(Exit::Input, error).fix(PROFILE_FIX),
             _ => Failure::new(Exit::Unreachable, error).fix(ADDRESS_FIX),
         })

@@ -39,7 +39,7 @@ Exit codes:
   2  invalid command line or input
   3  no broker answers
   4  unknown topic, partition, group, queue, lane, broker, user or rule
-  5  the topic or user exists already
+  5  the topic or user already exists
   6  some records were definitely not stored
   7  the outcome of a change or record is unknown
   8  the position is not in the partition, or its data is corrupt
@@ -282,7 +282,7 @@ fn fix_of(error: &Error) -> Option<&'static str> {
                 "copy the records into a new topic, or add --force if no old record matters"
             }
             ErrorCode::KeyRequired => "give keys with --key-separator or --key",
-            ErrorCode::StorageFull => "free disk space on the broker; it resumes by itself",
+            ErrorCode::StorageFull => "free disk space on the broker; it resumes automatically",
             ErrorCode::Unsupported => {
                 "the broker has another version: use the `corelog` command of that version"
             }
@@ -304,7 +304,7 @@ fn fix_of(error: &Error) -> Option<&'static str> {
 pub fn of_topic(topic: &str) -> impl Fn(Error) -> Failure {
     move |error| {
         if error.code() == Some(ErrorCode::TopicExists) {
-            return Failure::new(Exit::Exists, format!("topic {topic} exists already")).fix(
+            return Failure::new(Exit::Exists, format!("topic {topic} already exists")).fix(
                 format!(
                     "change it with `corelog topic alter {topic}`, or create with --if-missing"
                 ),

@@ -106,7 +106,7 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
         count(status.total("records_in").unwrap_or(0)),
         count(status.total("requests_forwarded").unwrap_or(0)),
     )?;
-    output.line("commit times of the last one to two minutes")?;
+    output.line("write group times of the last one to two minutes")?;
     let columns = [
         ">SHARD",
         ">LANES",

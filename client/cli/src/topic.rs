@@ -77,7 +77,7 @@ pub fn run(runner: Runner<'_>, command: &TopicCommand) -> Result<()> {
 
 fn created_text(Created { topic, existed }: &Created) -> String {
     match existed {
-        true => format!("topic {} exists already, with {}", topic.name, settings_text(topic)),
+        true => format!("topic {} already exists, with {}", topic.name, settings_text(topic)),
         false => format!("created topic {} with {}", topic.name, settings_text(topic)),
     }
 }
@@ -154,7 +154,7 @@ fn settings_text(topic: &Topic) -> String {
         match name.as_str() {
             KAFKA_FACTOR_CONFIG if *value == topic.replicas.to_string() => {}
             KAFKA_FACTOR_CONFIG => parts.push(format!(
-                "{} (Kafka's clients have asked for {value})",
+                "{} (Kafka clients have asked for {value})",
                 counted(topic.replicas.into(), "replica")
             )),
             PROTECTED_CONFIG if topic.protected => parts.push("protected against deletion".into()),

@@ -146,8 +146,8 @@ fn explain(error: &rustls::Error) -> String {
     use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, UnknownIssuer};
     let meaning = match error {
         rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature) => {
-            "no authority of the profile has signed the broker's certificate; the profile is for another cluster, or \
-             older than a rotation of its key"
+            "the broker's certificate is not signed by any authority in the profile; the profile is for \
+             another cluster, or older than a rotation of its key"
         }
         rustls::Error::InvalidCertificate(NotValidForName | NotValidForNameContext { .. }) => {
             "the broker's certificate lacks the profile's `server_name`"

@@ -104,7 +104,7 @@ impl IoThread {
             Ok(()) => {}
             Err(error) if error.kind() == ErrorKind::Interrupted => return,
             Err(error) => {
-                tracing::error!(%error, "polling sockets failed: the client stops");
+                tracing::error!(%error, "polling sockets failed: stopping the client");
                 shared.lock().is_stopping = true;
                 return;
             }

@@ -129,7 +129,7 @@ impl JobRunner {
         for Running { handler, job } in running {
             // Drop the handler first, so that the job never runs twice concurrently.
             drop(handler);
-            tracing::warn!(topic = config.topic, receipt = %job.receipt(), "giving back a job that outlasts the shutdown");
+            tracing::warn!(topic = config.topic, receipt = %job.receipt(), "releasing a job that outlasts the shutdown");
             job.answer(&Ack::Return);
         }
 
@@ -152,7 +152,7 @@ impl JobRunner {
                 match std::task::ready!(worker.poll(context, self.concurrency - running.len())) {
                     Ok(jobs) => jobs,
                     Err(error) if error.error.may_retry() || !error.error.is_definite() => {
-                        tracing::warn!(%error, "a worker gets no jobs, and keeps trying");
+                        tracing::warn!(%error, "a worker cannot get jobs and keeps retrying");
                         continue;
                     }
                     Err(error) => return Poll::Ready(error),

@@ -294,7 +294,7 @@ fn members_from_wire(
 }
 
 fn broker_from_wire(broker: &wire::BrokerStatus<'_>) -> Result<BrokerStatus, MalformedError> {
-    check(broker.id() > 0 && broker.shards() > 0, "cluster status: a broker that cannot be")?;
+    check(broker.id() > 0 && broker.shards() > 0, "cluster status: invalid broker")?;
     let address = broker.address().unwrap_or_default().parse();
     let disks = broker.disks().unwrap_or_default();
     check(disks.len() <= DISKS_MAX, "cluster status: too many disks")?;
@@ -348,7 +348,7 @@ fn lane_from_wire(lane: &wire::LaneStatus<'_>) -> Result<LaneStatus, MalformedEr
     let replicas = lane.replicas().unwrap_or_default();
     let before = lane.before().unwrap_or_default();
     let is_set = (1..=LANE_REPLICAS_MAX).contains(&replicas.len());
-    check(lane.lane() > 0 && is_set, "cluster status: a lane that cannot be")?;
+    check(lane.lane() > 0 && is_set, "cluster status: invalid lane")?;
     let adding = lane.adding().unwrap_or_default();
     check(
         before.len().max(adding.len()) <= LANE_REPLICAS_MAX,

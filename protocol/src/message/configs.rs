@@ -76,7 +76,7 @@ impl NoEffect {
                 "replicas are copied by lane, and `corelog cluster copy-rate` limits their speed",
             ),
             ("flush.messages" | "flush.ms", _) => Self::Harmless(
-                "a Kafka producer is acknowledged after a flush, and a native one at the level that it asks for",
+                "a Kafka producer is acknowledged after an fsync, and a native one at the level that it asks for",
             ),
             _ if name.starts_with("remote.") => {
                 Self::Harmless("a bucket gets all records of all topics, by the next restore point")
@@ -105,7 +105,7 @@ impl NoEffect {
 /// The largest batch that a broker stores: the frame size, minus space for the rest of a fetch reply.
 const MESSAGE_BYTES_HARD: u64 = (16 << 20) - (128 << 10);
 
-const SHARED_FILES: &str = "partitions share their files, which the broker sizes by itself";
+const SHARED_FILES: &str = "partitions share their files, which the broker sizes automatically";
 
 /// A change to one config.
 #[derive(Clone, PartialEq, Eq, Debug)]

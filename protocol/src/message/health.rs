@@ -118,7 +118,7 @@ tables! {
         /// Id of the responding broker's cluster, as 32 hexadecimal digits. Empty if unknown.
         cluster: String,
     } where it {
-        it.findings.len() <= FINDINGS_MAX => "health reply: too many findings",
+        it.findings.len() <= FINDINGS_MAX => "health reply: too many problems",
         it.peers.len() <= BROKERS_MAX => "health reply: too many brokers",
         it.topic_loads.iter().flatten().count() <= TOPIC_LOADS_MAX => "health reply: too many topics",
     };

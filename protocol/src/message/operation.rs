@@ -209,7 +209,7 @@ pub enum FailedPrecondition {
     #[error("lane {lane} needs 1 to {LANE_REPLICAS_MAX} replicas, each on a different broker")]
     BadReplicas { lane: LaneId },
     /// The lane already has exactly these replicas.
-    #[error("lane {lane} has these replicas already")]
+    #[error("lane {lane} already has these replicas")]
     SameReplicas { lane: LaneId },
     /// The previous reassignment of the lane is still running.
     #[error("the previous reassignment of lane {lane} has not finished")]
@@ -234,7 +234,7 @@ pub enum FailedPrecondition {
     #[error("without broker {broker}, the metadata would have no majority of reachable voters")]
     NoQuorumWithout { broker: BrokerId },
     /// A lane with this number already exists.
-    #[error("lane {lane} exists already")]
+    #[error("lane {lane} already exists")]
     LaneExists { lane: LaneId },
     /// The lane number exceeds the maximum number of lanes.
     #[error("lane {lane} is above the limit of {LANES_MAX} lanes")]
@@ -265,18 +265,19 @@ pub enum FailedPrecondition {
     UnknownDisk { broker: BrokerId, disk: u64 },
     /// The disk that would receive the replica is this many bytes short.
     #[error(
-        "broker {broker} lacks {bytes} bytes for a copy of lane {lane}: add a disk there, or choose another place"
+        "broker {broker} lacks {bytes} bytes for a replica of lane {lane}: add a disk there, or choose another \
+         disk or broker"
     )]
     NoRoom { lane: LaneId, broker: BrokerId, bytes: u64 },
     /// The disk of the lane's only replica has failed or is missing.
     #[error(
-        "the only copy of lane {lane} is on a failed or missing disk of broker {broker}: restart \
+        "the only replica of lane {lane} is on a failed or missing disk of broker {broker}: restart \
          the broker with that disk, or once with --accept-lost-files to give the records up"
     )]
     OnlyCopyLost { lane: LaneId, broker: BrokerId },
     /// The lane's only replica has entries that cannot be read, so no other broker can get a complete replica.
     #[error(
-        "the only copy of lane {lane}, on broker {broker}, is damaged: see `corelog cluster \
+        "the only replica of lane {lane}, on broker {broker}, is damaged: see `corelog cluster \
          status`, and trim the affected topics or put the files back"
     )]
     OnlyCopyDamaged { lane: LaneId, broker: BrokerId },
@@ -396,9 +397,12 @@ impl FailedPrecondition {
             30 => Self::OnlyCopyDamaged { lane, broker },
             31 => Self::ReplicaDamaged { lane, broker },
             40 => Self::DiskReserved { lane, broker },
-            _ => return Err(MalformedError::new("operate: no such obstacle")),
+            _ => return Err(MalformedError::new("operate: unknown precondition")),
         };
-        check(obstacle.to_wire() == parts, "operate: an obstacle that cannot be")?;
+        check(
+            obstacle.to_wire() == parts,
+            "operate: an unused field of the precondition is not zero",
+        )?;
         Ok(obstacle)
     }
 }
@@ -418,11 +422,14 @@ impl OperateReply {
         let (lane, broker, entries) = (table.lane(), table.broker(), table.entries());
         let result = match table.obstacle() {
             0 => {
-                check((lane, broker, entries) == (0, 0, 0), "operate: named without an obstacle")?;
+                check(
+                    (lane, broker, entries) == (0, 0, 0),
+                    "operate: precondition fields without a precondition",
+                )?;
                 Ok(table.version())
             }
             number => {
-                check(table.version() == 0, "operate: done in spite of an obstacle")?;
+                check(table.version() == 0, "operate: done despite a failed precondition")?;
                 Err(FailedPrecondition::from_wire(number, lane, broker, entries)?)
             }
         };

@@ -219,7 +219,7 @@ tables! {
         /// Lists only the ids with a transaction that is open, committing or aborting.
         unfinished_only: bool,
     } where it {
-        it.home < TRANSACTION_HOMES => "transaction list: no such home",
+        it.home < TRANSACTION_HOMES => "transaction list: no such coordinator partition",
         it.after.len().max(it.id.len()) <= TRANSACTIONAL_ID_BYTES_MAX => "a transactional id has 1 to 1,024 bytes",
     };
 

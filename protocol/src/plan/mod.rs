@@ -59,7 +59,7 @@ pub enum NoPlan {
         broker: BrokerId,
     },
     /// The lane has a single replica, and its broker is down.
-    #[error("broker {broker} has the only copy of lane {lane}, and is not running")]
+    #[error("broker {broker} has the only replica of lane {lane}, and is not running")]
     OnlyCopy {
         /// The lane.
         lane: LaneId,
@@ -83,7 +83,7 @@ pub enum NoPlan {
         available: usize,
     },
     /// No disk that could take the replica has space for it.
-    #[error("broker {broker} has no working disk with room for a copy of lane {lane}")]
+    #[error("broker {broker} has no working disk with room for a replica of lane {lane}")]
     NoRoom {
         /// Lane of the replica.
         lane: LaneId,
@@ -98,7 +98,7 @@ pub enum NoPlan {
     },
     /// The lanes have all their replicas, but the metadata group still has fewer voters. Temporary: voters are added
     /// automatically.
-    #[error("the metadata has not got all its voters yet")]
+    #[error("the metadata does not have all its voters yet")]
     VotersNotReady,
 }
 

@@ -127,7 +127,7 @@ pub enum ScramError {
     #[error("the channel binding differs from that of the first message")]
     ChannelBinding,
     /// The message belongs to another exchange.
-    #[error("the nonce is not that of this exchange")]
+    #[error("the nonce does not belong to this exchange")]
     Nonce,
     /// The number of iterations is out of bounds.
     #[error("SCRAM needs {ITERATIONS_MIN} to {ITERATIONS_MAX} iterations")]

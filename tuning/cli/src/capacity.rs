@@ -186,7 +186,7 @@ impl Capacity {
         let directory = &capacity.disk.directory;
         let reason = if capacity.host != host.title() {
             format!(
-                "it is of another host or I/O backend ({}). Run `corelog-tune probe`.",
+                "it is from another host or I/O backend ({}). Run `corelog-tune probe`.",
                 capacity.host
             )
         } else if host.volumes.first().is_some_and(|volume| volume.path != *directory) {

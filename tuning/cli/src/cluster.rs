@@ -68,7 +68,7 @@ impl LoadSource {
             (None, None) => return Ok(None),
         };
         let observed: Observed = serde_json::from_str(&json).map_err(|error| {
-            Error::Cluster(format!("this is no output of `corelog top --json` ({error})"))
+            Error::Cluster(format!("this is not the output of `corelog top --json` ({error})"))
         })?;
         if observed.shards.is_empty() {
             return Err(Error::Cluster("it lists no shard".into()));

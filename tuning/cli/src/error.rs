@@ -23,7 +23,7 @@ pub enum Error {
     BenchMissing,
     #[error("{program} has failed: {reason}")]
     Bench { program: PathBuf, reason: String },
-    #[error("{0} All changes of this command were taken back.")]
+    #[error("{0} All changes of this command were rolled back.")]
     RolledBack(Box<Error>),
     #[error(
         "{count} of the values were not restored. They stay in {journal}: run `corelog-tune revert` again."

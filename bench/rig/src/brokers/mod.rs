@@ -181,7 +181,7 @@ impl Brokers {
             ensure!(
                 node.config.kafka.nodes == NodeLayout::Brokers,
                 "`kafka.nodes`: the bench reserves one port per broker; start the brokers \
-                 yourself, and name them with --broker"
+                 yourself, and pass them with --broker"
             );
             node.config.kafka.listen = Listen::At(ports.address(at));
         }

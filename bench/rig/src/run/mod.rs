@@ -268,7 +268,7 @@ impl<'a> Prepared<'a> {
 pub fn time_until(start: SystemTime) -> Result<Duration> {
     start.duration_since(SystemTime::now()).map_err(|late| {
         anyhow!(
-            "the time of --start-at has passed {:.1?} ago: choose a later one on all machines",
+            "the time of --start-at passed {:.1?} ago: choose a later one on all machines",
             late.duration()
         )
     })

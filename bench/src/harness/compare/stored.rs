@@ -88,7 +88,7 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
 fn read(folder: &str) -> Result<Stored> {
     ensure!(
         Path::new(folder).is_dir(),
-        "{folder} is no folder of a result: name two results, one result to repeat, or two brokers"
+        "{folder} is not a result folder: name two results, one result to repeat, or two brokers"
     );
     Stored::read(Path::new(folder))
 }

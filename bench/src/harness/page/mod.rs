@@ -335,7 +335,7 @@ fn short_number(value: f64) -> String {
 fn baseline(outcome: &Outcome) -> String {
     let Some(baseline) = &outcome.baseline else { return String::new() };
     let mut html = String::from(
-        "<h2>Beside the baseline of the same run</h2><p>The baseline is the best that the machine can \
+        "<h2>Compared with the baseline of the same run</h2><p>The baseline is the best that the machine can \
          do, measured just before the run. Ratios can be compared between machines; figures \
          cannot.</p>",
     );
@@ -344,7 +344,7 @@ fn baseline(outcome: &Outcome) -> String {
     let gigabytes = |rate: f64| format!("{:.2} GB/s", rate / 1e9);
     let pair = |times: Quantiles| format!("{} p50, {} p99", show(times.p50), show(times.p99));
     for (name, value) in [
-        ("4 KiB written and flushed", pair(baseline.commit)),
+        ("4 KiB written and fsynced", pair(baseline.commit)),
         ("sequential writes", gigabytes(baseline.sequential_write)),
         ("100 B over the loopback and back", pair(baseline.round_trip)),
         ("loopback stream", gigabytes(baseline.stream)),
@@ -361,7 +361,7 @@ fn cores(outcome: &Outcome) -> String {
     let mut html = String::new();
     if !outcome.shards.is_empty() {
         html += "<h2>The broker's cores</h2>";
-        let mut cores = Table::new("| records/s | MB/s | records per commit");
+        let mut cores = Table::new("| records/s | MB/s | records per write group");
         for shard in &outcome.shards {
             cores.row([
                 shard.name.clone(),

@@ -39,7 +39,7 @@ pub fn parse(text: &str, folder: &Path, has_pace: bool) -> Result<Scenario> {
     read_consumers(&mut keys, &mut scenario)?;
 
     if let Some(name) = keys.0.keys().next() {
-        bail!("`{name}` is no key of a workload that the bench knows");
+        bail!("`{name}` is not a workload key that the bench knows");
     }
     scenario.check()?;
     Ok(scenario)

@@ -23,7 +23,7 @@ pub fn read_with_pace(name: &str, has_pace: bool) -> Result<Scenario> {
     }
     let path = Path::new(name);
     let text = std::fs::read_to_string(path).with_context(|| {
-        format!("{name} is no shipped scenario (see `corelog-bench scenarios`) and no file that can be read")
+        format!("{name} is neither a shipped scenario (see `corelog-bench scenarios`) nor a readable file")
     })?;
     let folder = path.parent().unwrap_or(Path::new("."));
     if name.ends_with(".yaml") || name.ends_with(".yml") {
@@ -114,7 +114,12 @@ mod tests {
         let name = path.to_str().unwrap();
         let text = format!("{:#}", read(name).unwrap_err());
         assert!(text.starts_with(name) && text.contains("secnds"), "{text}");
-        assert!(read("no-such-scenario").unwrap_err().to_string().contains("no shipped scenario"));
+        assert!(
+            read("no-such-scenario")
+                .unwrap_err()
+                .to_string()
+                .contains("neither a shipped scenario")
+        );
     }
 
     #[test]

@@ -134,10 +134,8 @@ pub const OVERLOADED: Refusal = Refusal::retry_soon(
     "the client's share of the shard's memory is used up: retry later, and see `corelog clients`",
 );
 
-pub const KEY_REQUIRED: Refusal = Refusal::new(
-    ErrorCode::KeyRequired,
-    "the topic is compacted, and takes no record without a key",
-);
+pub const KEY_REQUIRED: Refusal =
+    Refusal::new(ErrorCode::KeyRequired, "the topic is compacted, so every record needs a key");
 
 pub const RECOVERING: Refusal =
     Refusal::retry_soon(ErrorCode::Recovering, "the lane is being recovered");

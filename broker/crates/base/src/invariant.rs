@@ -21,11 +21,11 @@ mod tests {
     use crate::planted::{self, Bug};
 
     fn check(flushed: u64, written: u64) {
-        invariant!(flushed <= written, "a flush follows its write");
+        invariant!(flushed <= written, "an fsync follows its write");
     }
 
     #[test]
-    #[should_panic(expected = "a flush follows its write")]
+    #[should_panic(expected = "an fsync follows its write")]
     fn violated_invariant_panics() {
         check(2, 1);
     }

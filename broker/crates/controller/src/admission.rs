@@ -87,7 +87,7 @@ impl AdmissionWait {
             }
             Self::FormerRuns => "give this broker another number, or stop the other one",
             Self::NoMetadataQuorum => {
-                "start the other brokers, or put the former disks back; if most are lost for good, see \
+                "start the other brokers, or put the former disks back; if most are permanently lost, see \
                  `corelogd recover --help`"
             }
             Self::NoLaneQuorum => {
@@ -97,9 +97,11 @@ impl AdmissionWait {
             Self::BucketMayHaveMore => {
                 "start the other brokers, or put the former disk back; otherwise the bucket may have more \
                  than the other replicas: stop all brokers, and `corelogd recover --dry-run` compares them; \
-                 --accept-lost-files counts only after `corelog bucket detach`"
+                 --accept-lost-files takes effect only after `corelog bucket detach`"
             }
-            Self::Pending => "keep the other brokers running: it then copies its data by itself",
+            Self::Pending => {
+                "keep the other brokers running: it then copies its data automatically"
+            }
         }
     }
 }

@@ -476,7 +476,7 @@ impl Driver {
                 Some(End::Hangs) => {
                     tracing::error!(
                         shard = index,
-                        "the executor does not end: leaving its thread behind"
+                        "the executor did not stop: abandoning its thread"
                     );
                     hung = true;
                 }

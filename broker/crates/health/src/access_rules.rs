@@ -59,7 +59,7 @@ fn waiting_naming(state: &State, own: Option<&CertificateNaming>) -> Option<Foun
         state.check_agreement(waiting).and_then(|()| state.check_naming(waiting)).err()?;
     let (reason, advice) = match refusal {
         NamingRefusal::Disagreement(broker) => (
-            format!("broker {broker} has another one"),
+            format!("broker {broker} has a different value"),
             "give all brokers the same `tls.principal`, and restart them",
         ),
         NamingRefusal::VoidsDeny(principal) => (
@@ -71,7 +71,8 @@ fn waiting_naming(state: &State, own: Option<&CertificateNaming>) -> Option<Foun
         Some(_) => "certificates keep their former names",
         None => "no certificate can log in",
     };
-    let summary = format!("a new `tls.principal` is not in force, because {reason}: {consequence}");
+    let summary =
+        format!("a new `tls.principal` is not in effect, because {reason}: {consequence}");
     Some(Found { condition: Condition::NamingNotInForce, summary, advice })
 }
 
@@ -90,7 +91,7 @@ fn dead_rules(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
         None => ("a rule, a role or a quota", dead.first()?),
     };
     let summary = format!(
-        "{subject} names {:?}, which no certificate can be under `tls.principal`; such names: {}",
+        "{subject} names {:?}, which cannot match any certificate under `tls.principal`; such names: {}",
         first.as_str(),
         dead.len()
     );
@@ -119,7 +120,8 @@ fn doubtful_deny(state: &State, own: Option<&CertificateNaming>) -> Option<Found
         })
     })?;
     let summary = format!(
-        "a Deny of {} on {} {:?} names {:?}, which probably stops no client: a subject usually begins with its CN, and goes on",
+        "a Deny of {} on {} {:?} names {:?}, which probably stops no client: a subject usually begins with its \
+         CN, but has more fields",
         deny.operation,
         deny.kind,
         deny.pattern.to_string(),

@@ -96,7 +96,7 @@ fn check_disk(
 
     // Report only the most severe problem for each disk.
     let (condition, state, advice) = if !failed.is_empty() {
-        let state = format!("has failed, and takes no writes for {}", evaluation.lanes(&failed));
+        let state = format!("has failed, and accepts no writes for {}", evaluation.lanes(&failed));
         (Condition::DirectoryFailed, state, repair.as_str())
     } else if disk.free_bytes == 0 || report.faults.contains(&Fault::LogFull { directory }) {
         let lanes = evaluation.facts.view.state().lanes().iter();
@@ -110,7 +110,7 @@ fn check_disk(
             space_advice(disk),
         )
     } else if is_low || is_filling {
-        let outlook = disk.seconds_until_full.map_or("the data does not grow".into(), |seconds| {
+        let outlook = disk.seconds_until_full.map_or("the data is not growing".into(), |seconds| {
             format!("full in about {}", duration(seconds))
         });
         let state = format!("is nearly full: {} left, {outlook}", ByteSize(disk.free_bytes));
@@ -129,8 +129,8 @@ fn space_advice(disk: &Disk) -> &'static str {
     if disk.live_bytes >= disk.used_bytes.saturating_add(disk.free_bytes) / 4 {
         "add a disk to `data`, or find large topics with `corelog topic list` and trim them or shorten their retention"
     } else {
-        "records take little of this disk: see with `corelog cleaner` whether dead bytes wait for \
-         the cleaner; otherwise add space, remove other files, or lower `free_bytes_min` and \
+        "records use little of this disk: run `corelog cleaner` to check for dead bytes that await cleaning; \
+         otherwise add space, remove other files, or lower `free_bytes_min` and \
          `log.segment_bytes`"
     }
 }
@@ -175,8 +175,8 @@ fn check_data(evaluation: &mut Evaluation<'_>, id: BrokerId, report: &BrokerRepo
             evaluation.broker(id),
             evaluation.lanes(&lost)
         );
-        let advice = "check the disk; the broker's log names the segment, which goes when all its \
-            records have expired or are trimmed";
+        let advice = "check the disk; the broker's log names the segment, which is deleted once all its \
+            records have expired or been trimmed";
         evaluation.add(Condition::DataLost, id, summary, advice);
     }
 }
@@ -186,7 +186,7 @@ fn add_lost_file(evaluation: &mut Evaluation<'_>, id: BrokerId, lane: LaneId, pr
     let (condition, state, advice) = match evaluation.facts.view.lane(lane) {
         Some(record) if record.is_replicated() => (
             Condition::DataRepairing,
-            "waits for the other replicas' copy of",
+            "is waiting for the other replicas to restore",
             "keep the other replicas running, and find out what changed the file; if most replicas have lost files, \
              restart them once with `--accept-lost-files`",
         ),
@@ -198,7 +198,7 @@ fn add_lost_file(evaluation: &mut Evaluation<'_>, id: BrokerId, lane: LaneId, pr
         ),
         None => (
             Condition::DataLost,
-            "has lost a part of",
+            "has lost part of",
             "put the file back and restart the broker, or save the topics that are still known \
              and start with an empty data directory",
         ),
@@ -239,7 +239,7 @@ fn add_lost_records(
         "compaction never removes these offsets: produce the current value of every key again, and \
          only then remove them with `corelog topic trim`"
     } else {
-        "this ends when retention or `corelog topic trim` removes these offsets"
+        "this clears when retention or `corelog topic trim` removes these offsets"
     };
     let advice = format!(
         "check the {places}, and move consumers on to offset {}; {ending}, but a trim also deletes \
@@ -274,8 +274,7 @@ fn check_keys(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
                 "{} has a problem with keys or certificates: {problem}",
                 evaluation.broker(id)
             );
-            let advice =
-                "mend it before the broker restarts, since a restart drops any former keys";
+            let advice = "fix it before the broker restarts, since a restart drops any former keys";
             evaluation.add(Condition::KeysNotReloaded, id, summary, advice);
         }
         _ => {}
@@ -295,14 +294,15 @@ fn check_activity(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) 
         }
         Fault::PoolForwarded { pool } => super::pool_rules::on_forwarded(evaluation, id, *pool),
         Fault::RecentlyRefusedConnections => {
-            let summary = format!("{} refuses connections above its limit", evaluation.broker(id));
+            let summary =
+                format!("{} is refusing connections above its limit", evaluation.broker(id));
             let advice = "close idle clients, or raise `network.connections_max` or \
                 `network.connections_per_address_max`";
             evaluation.add(Condition::ConnectionsRefused, id, summary, advice);
         }
         Fault::AuditDropped { dropped, unstored } => {
             let summary = format!(
-                "{} drops events of the audit log: {dropped} are lost since its start, and \
+                "{} is dropping audit events: {dropped} lost since it started, and \
                  {unstored} are only in its own log",
                 evaluation.broker(id)
             );
@@ -321,11 +321,11 @@ fn check_activity(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) 
         }
         Fault::OpenFilesScarce { files, files_max } => {
             let summary = format!(
-                "{} keeps {files} files open, and its limit leaves {files_max} for them",
+                "{} has {files} files open, and its limit leaves {files_max} for them",
                 evaluation.broker(id)
             );
-            let advice = "raise the limit of open files (`LimitNOFILE`, `ulimit -n`) and restart \
-                the broker, before it can create no segment";
+            let advice = "raise the open file limit (`LimitNOFILE`, `ulimit -n`) and restart \
+                the broker, before it fails to create a segment";
             evaluation.add(Condition::OpenFilesScarce, id, summary, advice);
         }
         _ => check_producers(evaluation, id, fault),
@@ -336,7 +336,7 @@ fn check_producers(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault)
     match fault {
         Fault::ProducersOfAccountEvicted { lane, account } => {
             let summary = format!(
-                "{account:?} has filled the table of producers in {}: a retry of its forgotten \
+                "{account:?} has filled the producer table in {}: a retry of its forgotten \
                  producers may fail, or be stored twice if it is a Kafka client",
                 evaluation.lanes(&[*lane])
             );
@@ -349,7 +349,7 @@ fn check_producers(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault)
         }
         Fault::ProducersEvicted { lane } => {
             let summary = format!(
-                "the table of producers is full in {}: a retry of a forgotten producer may fail, \
+                "the producer table is full in {}: a retry of a forgotten producer may fail, \
                  or be stored twice if it is a Kafka client",
                 evaluation.lanes(&[*lane])
             );
@@ -360,11 +360,11 @@ fn check_producers(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault)
         Fault::TransactionOverdue { producer, topic, index } => {
             let producer = producer.0;
             let summary = format!(
-                "a transaction of producer {producer} is open long after its timeout, and holds \
-                 back the readers of topic {topic}, partition {index}"
+                "a transaction of producer {producer} is still open long after its timeout, and blocks consumers \
+                 of topic {topic}, partition {index}"
             );
             let advice = format!(
-                "bring back the lanes of `__transactions`; if they serve, run `corelog \
+                "bring back the lanes of `__transactions`; if they are available, run `corelog \
                  transaction abort --topic {topic} --partition {index} --producer {producer}`"
             );
             evaluation.add(Condition::TransactionStuck, topic, summary, &advice);
@@ -423,10 +423,10 @@ fn check_group(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
         }
         Fault::GroupStandstill { name, topic, index, offset, removals, reason } => {
             let summary = format!(
-                "group {name:?} does not get past offset {offset} of topic {topic}, partition \
+                "group {name:?} cannot get past offset {offset} of topic {topic}, partition \
                  {index}: {removals} members were removed there ({reason})"
             );
-            let advice = "look at the log of its program; raise `processing_max` for slow \
+            let advice = "check the application's log; raise `processing_max` for slow \
                 records, or stop the members and skip the record with `corelog group reset`";
             evaluation.add(Condition::GroupStuck, name, summary, advice);
         }
@@ -436,7 +436,7 @@ fn check_group(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
                  before it read them, most recently in topic {topic}, partition {index}"
             );
             let advice = "see `corelog group lag`; raise the topic's retention, or add members; \
-                this ends after 10 minutes without a loss";
+                this clears after 10 minutes without a loss";
             evaluation.add(Condition::GroupLostRecords, name, summary, advice);
         }
         _ => check_queue(evaluation, fault),
@@ -454,7 +454,7 @@ fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
                 _ => "jobs".into(),
             };
             let summary = format!(
-                "queue {name:?} of topic {topic} holds back {jobs} in partition {index}: its \
+                "queue {name:?} of topic {topic} is holding back {jobs} in partition {index}: its \
                  retries, delays and keys fill 32 MiB, or its part of its account's memory"
             );
             // The advice suggests neither a setting nor more partitions, because the 32 MiB limit is fixed and new
@@ -467,7 +467,7 @@ fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
             let summary = format!(
                 "queue {name:?} of topic {topic} cannot write the dead letters of partition {index}"
             );
-            let advice = "the log of the partition's leader names the cause; mend the dead-letter \
+            let advice = "the log of the partition's leader names the cause; fix the dead-letter \
                 topic, or choose another with `corelog queue alter`";
             evaluation.add(Condition::QueueStuck, format!("{topic}/{name}/dead"), summary, advice);
         }
@@ -476,8 +476,8 @@ fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
                 "worker {worker:016x} of {account} has failed {records} jobs in a row in queue \
                  {name:?} of topic {topic}, and is slowed down"
             );
-            let advice = "look at the log of that worker, and mend or stop it; if all workers fail, \
-                look at the jobs with `corelog queue peek`; this ends when it accepts a job";
+            let advice = "check that worker's log, and fix or stop it; if all workers fail, \
+                inspect the jobs with `corelog queue peek`; this clears when it accepts a job";
             let subject = format!("{topic}/{name}/{worker:016x}");
             evaluation.add(Condition::WorkerFailing, subject, summary, advice);
         }
@@ -487,7 +487,7 @@ fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
                  {index} to retention or a trim, or because they are unreadable"
             );
             let advice = "raise the topic's retention, add workers, or delete the queue if it is \
-                unused; the status of the queue counts unreadable jobs; this ends after 10 minutes \
+                unused; the status of the queue counts unreadable jobs; this clears after 10 minutes \
                 without a loss";
             evaluation.add(Condition::QueueLostJobs, format!("{topic}/{name}"), summary, advice);
         }

@@ -89,7 +89,7 @@ fn check_condition(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
         (BucketCondition::Damaged { finding, .. }, _) if record.is_emptied() => {
             let advice = format!(
                 "check the mount or the endpoint, and put the objects back; if they are lost, and no other \
-                 cluster uses the bucket, run `corelog bucket attach {url} --take-over`, which gives up no record"
+                 cluster uses the bucket, run `corelog bucket attach {url} --take-over`, which discards no records"
             );
             (finding, advice)
         }
@@ -104,7 +104,7 @@ fn check_condition(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
     };
 
     let summary = format!(
-        "the bucket {url} is damaged, so no record leaves the disks: {}",
+        "the bucket {url} is damaged, so no records are evicted from disk: {}",
         shortened(finding)
     );
     evaluation.add(Condition::BucketDamaged, "", summary, &advice);
@@ -121,7 +121,7 @@ fn check_record(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
                 "this cluster has lost its bucket {url}, which gets none of its new records: {reason}"
             );
             let advice = "move all clients to the other cluster, copy the records that only this one has (see \
-                operating/disasters.md), and stop it; if this one shall go on instead, stop the other one at \
+                operating/disasters.md), and stop it; to keep this cluster instead, stop the other one at \
                 once, and run `corelog bucket attach --take-over` with that URL";
             return evaluation.add(Condition::ClusterSuperseded, "", summary, advice);
         }
@@ -129,7 +129,7 @@ fn check_record(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
         let summary =
             format!("the cluster only reads {url}, and takes no restore points: {reason}");
         let advice = format!(
-            "a drill needs no action; if this cluster shall go on, `corelog bucket attach {url}` claims \
+            "a drill needs no action; to keep using this cluster, `corelog bucket attach {url}` claims \
              the bucket, or says why it cannot; otherwise stop this cluster, or accept its state \
              with `corelog bucket detach`"
         );
@@ -162,7 +162,7 @@ fn check_reads(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) {
         let advice = match is_defect {
             true => {
                 "run `corelog bucket verify`, which repairs the bucket or names the loss; readers wait, and skip nothing; \
-                 this finding ends a minute after the last failed read"
+                 this problem clears a minute after the last failed read"
             }
             false => CHECK_BUCKET,
         };
@@ -179,7 +179,7 @@ fn check_uploads(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity)
         let name = evaluation.broker(broker);
         activity.upload_failure = if *lane == LaneId::METADATA {
             format!(
-                "{name} cannot use the bucket, and leaves its leaderships to brokers that can: {cause}"
+                "{name} cannot use the bucket, and is transferring its leaderships to brokers that can: {cause}"
             )
         } else {
             format!("{name} cannot upload lane {lane}: {cause}")
@@ -212,7 +212,8 @@ fn check_keeper(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) 
 
     (activity.inspection_done, activity.inspection_total) = inspection.unwrap_or_default();
     if let Some(cause) = point_failure {
-        activity.point_failure = format!("the last attempt at a restore point has failed: {cause}");
+        activity.point_failure =
+            format!("the last attempt to take a restore point failed: {cause}");
     }
     if let Some(cause) = inspection_failure {
         let summary = format!(
@@ -260,7 +261,7 @@ fn check_point_age(
     let (cause, advice) = match failures.into_iter().find(|failure| !failure.is_empty()) {
         Some(failure) => (
             failure.clone(),
-            "a point needs a working bucket, and a quorum in every lane: see the other findings",
+            "a restore point needs a working bucket, and a quorum in every lane: see the other problems",
         ),
         None => (
             format!("{} are left to upload", ByteSize(activity.backlog_bytes)),
@@ -284,7 +285,7 @@ fn explain_full_disks(
         if matches!(condition, Condition::DiskFull | Condition::DiskNearlyFull) {
             finding.advice.insert_str(
                 0,
-                "records cannot leave for the bucket now, so see `corelog bucket status`; or ",
+                "records cannot be evicted to the bucket now, so see `corelog bucket status`; or ",
             );
         }
     }

@@ -61,7 +61,7 @@ fn check_metadata_shares(evaluation: &mut Evaluation<'_>) {
         let name = resource.name();
         let summary =
             format!("account {:?} has {held} {name}, and may have {ceiling}", account.to_string());
-        let advice = "remove its unused topics with `corelog topic delete`, or create further ones from another account";
+        let advice = "remove its unused topics with `corelog topic delete`, or create new ones from another account";
         evaluation.add(Condition::ShareNearlyFull, name, summary, advice);
     }
 }
@@ -93,7 +93,7 @@ fn check_membership(evaluation: &mut Evaluation<'_>) {
                 (format!("is not accepted by {}", evaluation.broker(*by)), reason.as_str())
             }
             Membership::Starting if id == facts.me && !awaited.is_empty() => (
-                format!("is starting, and waits for {}", evaluation.name_brokers(awaited.clone())),
+                format!("is starting and waiting for {}", evaluation.name_brokers(awaited.clone())),
                 "start the missing brokers: a first start needs all of `cluster.brokers`, a later one a majority",
             ),
             Membership::Starting
@@ -102,14 +102,13 @@ fn check_membership(evaluation: &mut Evaluation<'_>) {
             {
                 (
                     "is starting, and has not caught up with the metadata".into(),
-                    "if this lasts, read its log: the cluster may have refused it",
+                    "if this persists, read its log: the cluster may have refused it",
                 )
             }
             Membership::Starting => continue,
             Membership::OutOfDate if is_any_current(evaluation) => (
-                "is out of date: it does not get or does not store the changes of the metadata"
-                    .into(),
-                "check its disk, which may hang, and its network; clients use the other brokers meanwhile",
+                "is out of date: it is not receiving or not storing metadata changes".into(),
+                "check its disk, which may be hung, and its network; clients use the other brokers meanwhile",
             ),
             // Without a quorum all brokers are out of date, and another health check reports why.
             Membership::OutOfDate => continue,
@@ -237,7 +236,7 @@ fn replacement(evaluation: &Evaluation<'_>, id: BrokerId) -> Option<String> {
         return Some("start it with an empty data directory".into());
     }
     Some(format!(
-        "copy its replicas to the other brokers, and remove it for good, with `corelog cluster remove {id}`"
+        "copy its replicas to the other brokers, and remove it permanently, with `corelog cluster remove {id}`"
     ))
 }
 
@@ -287,19 +286,20 @@ fn check_replicas(
         if !copying.is_empty() {
             absent.extend(copying.iter().map(|lane| (*lane, id)));
             let summary = format!(
-                "{} has a new data directory, and copies {}",
+                "{} has a new data directory, and is copying {}",
                 evaluation.broker(id),
                 evaluation.lanes(&copying)
             );
-            let advice = "keep the other replicas running: these copies count in no election until they are complete";
+            let advice = "keep the other replicas running: the new replicas do not count in elections until \
+                they have caught up";
             evaluation.add(Condition::DataRepairing, format!("{id}/new"), summary, advice);
         }
         if !unflushed.is_empty() {
             let broker = evaluation.broker(id);
             let lanes = evaluation.lanes(&unflushed);
             let summary =
-                format!("{broker} has waited more than 10 s for its disk to flush {lanes}");
-            let advice = "check that broker's disk: it hangs or is overloaded";
+                format!("{broker} has waited more than 10 s for its disk to fsync {lanes}");
+            let advice = "check that broker's disk: it is hung or overloaded";
             evaluation.add(Condition::ReplicaBehind, format!("{id}/disk"), summary, advice);
         }
     }
@@ -331,7 +331,7 @@ fn check_replicas(
         let lanes = evaluation.lanes(&lanes);
         let summary =
             format!("{broker} is more than 10 s behind in {lanes}; missing entries: {entries}");
-        let advice = "if the number does not fall, check that broker's disk and network";
+        let advice = "if the number does not decrease, check that broker's disk and network";
         evaluation.add(Condition::ReplicaBehind, id, summary, advice);
     }
     absent
@@ -355,7 +355,7 @@ fn check_replica_count(evaluation: &mut Evaluation<'_>) {
         state.lanes().iter().filter(|lane| lane.replicas.len() < count).collect();
     let Some(fewest) = short.iter().map(|lane| lane.replicas.len()).min() else { return };
     let lanes: Vec<LaneId> = short.iter().map(|lane| lane.id).collect();
-    let copies = if fewest == 1 { "1 copy".into() } else { format!("{fewest} copies") };
+    let copies = if fewest == 1 { "1 replica".into() } else { format!("{fewest} replicas") };
     let summary = format!(
         "only {copies} of {}, although {brokers} brokers could keep {count}",
         evaluation.lanes(&lanes)
@@ -429,7 +429,7 @@ fn check_quorums(evaluation: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, Bro
         }
     }
 
-    let recover = "; if that is impossible for good, see `corelogd recover --help`";
+    let recover = "; if that will never be possible, see `corelogd recover --help`";
     for (affected, subject, consequence, last_resort) in [
         (
             metadata,
@@ -445,14 +445,16 @@ fn check_quorums(evaluation: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, Bro
         let summary = format!("no quorum for {}: {consequence}", evaluation.lanes(&affected.lanes));
         let advice = match affected.cure(evaluation) {
             Some(cure) => format!("{cure}{last_resort}"),
-            None => "the replicas are reachable, but no leader serves: check their disks and logs"
-                .into(),
+            None => {
+                "the replicas are reachable, but no leader is serving: check their disks and logs"
+                    .into()
+            }
         };
         evaluation.add(Condition::QuorumLost, subject, summary, &advice);
     }
 
     if let Some(cure) = at_risk.cure(evaluation) {
-        let summary = format!("one more failure stops {}", evaluation.lanes(&at_risk.lanes));
+        let summary = format!("one more failure would stop {}", evaluation.lanes(&at_risk.lanes));
         let advice = format!("{cure} before you stop another broker");
         evaluation.add(Condition::QuorumAtRisk, "", summary, &advice);
     }
@@ -472,7 +474,7 @@ fn check_clocks(evaluation: &mut Evaluation<'_>) {
                 (evaluation.broker(id), duration(off_ms.saturating_add(500) / 1_000));
             let summary = format!("the clock of {broker} is {time} {direction} the other brokers");
             let advice = "check the time synchronization (NTP): append times, retention and delays depend on it; \
-                beyond 10 s the broker gives its leaderships away, and a clock that is ahead expires no records";
+                beyond 10 s the broker transfers its leaderships, and a clock that is ahead expires no records";
             evaluation.add(Condition::ClockOff, id, summary, advice);
         }
     }

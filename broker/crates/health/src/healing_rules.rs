@@ -14,11 +14,11 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
     // Too few brokers and a missing quorum are reported by other checks.
     let (summary, advice) = match healing.state {
         HealingState::TooManyAbsent => (
-            "healing has stopped, because many brokers have vanished at once".into(),
-            "check their network and power; if they are lost for good, run `corelog cluster healing resume`",
+            "healing has stopped, because many brokers disappeared at once".into(),
+            "check their network and power; if they are permanently lost, run `corelog cluster healing resume`",
         ),
         HealingState::Paused if lost > 0 => (
-            format!("healing is paused; lost replicas that wait for it: {lost}"),
+            format!("healing is paused; lost replicas waiting to be rebuilt: {lost}"),
             "run `corelog cluster healing resume`",
         ),
         HealingState::NoRoom => (
@@ -38,10 +38,11 @@ fn add_outlook(evaluation: &mut Evaluation<'_>, healing: HealingStatus) {
     let outlook = match healing.state {
         HealingState::Waiting if replicas >= 3 && working >= replicas => {
             let wait = duration(healing.wait_ms.div_ceil(1_000));
-            format!("; without a command, healing begins to rebuild absent replicas in {wait}")
+            format!("; healing will automatically start to rebuild absent replicas in {wait}")
         }
         HealingState::Rebuilding => {
-            "; healing rebuilds the lost replicas now: see `corelog cluster healing status`".into()
+            "; healing is rebuilding the lost replicas now: see `corelog cluster healing status`"
+                .into()
         }
         _ => return,
     };

@@ -62,7 +62,7 @@ fn check_shards(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
 
     for (pool, lanes) in outside {
         let summary = format!(
-            "{} runs {} outside the pool {pool:?}, beside other topics",
+            "{} runs {} outside the pool {pool:?}, together with other topics",
             evaluation.broker(broker.id),
             evaluation.lanes(&lanes)
         );
@@ -127,7 +127,7 @@ fn check_disks(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
     if !misplaced.is_empty() && evaluation.holds.has_lasted(Symptom::WrongDisk(broker.id), SETTLING)
     {
         let summary = format!(
-            "{} cannot move {} to the data directory that its pools demand",
+            "{} cannot move {} to the data directory that its pools require",
             evaluation.broker(broker.id),
             evaluation.lanes(&misplaced)
         );
@@ -143,7 +143,7 @@ pub fn on_forwarded(evaluation: &mut Evaluation<'_>, broker: BrokerId, pool: Poo
             evaluation.broker(broker)
         );
         let advice =
-            "set `kafka.nodes = \"shards\"`, so that Kafka's clients connect to the pool's shards";
+            "set `kafka.nodes = \"shards\"`, so that Kafka clients connect to the pool's shards";
         evaluation.add(
             Condition::PoolNotIsolated,
             format!("{broker}/pool/{pool}"),

@@ -72,16 +72,16 @@ fn advice(shortage: &ResourceUse) -> String {
     );
 
     let cure = match (shortage.resource, main_use) {
-        (Resource::Connections, _) => "let the application reuse and close its clients",
+        (Resource::Connections, _) => "make the application reuse and close its clients",
         (Resource::Borrowed, Some(Use::Replies)) => {
             "restart the consumers that do not read their replies"
         }
-        (Resource::Borrowed, _) => "let the application keep fewer requests and consumers open",
+        (Resource::Borrowed, _) => "make the application keep fewer requests and consumers open",
         (Resource::Stored, Some(Use::Queues)) => {
             "let its jobs run, remove unused queues with `corelog queue delete`"
         }
         (Resource::Stored, Some(Use::Transactions)) => {
-            "let the application reuse the ids that `corelog transaction list --all` shows"
+            "make the application reuse the ids that `corelog transaction list --all` shows"
         }
         (Resource::Stored, _) => remove_groups.as_str(),
     };

@@ -108,9 +108,7 @@ pub(crate) fn pem_sections<T: PemObject>(
         Ok(sections) if !sections.is_empty() => Ok(sections),
         _ => Err(KeyError::content(
             path,
-            format!(
-                "holds no complete {kind} in the format PEM: check the path, or convert the file"
-            ),
+            format!("holds no complete {kind} in PEM format: check the path, or convert the file"),
         )),
     }
 }

@@ -107,7 +107,7 @@ impl ClusterKey {
     pub fn parse(path: &Path, content: &[u8]) -> Result<Self, KeyError> {
         key_file::decode(content).map_err(|reason| {
             let fix = "copy the file that `corelogd init` wrote";
-            KeyError::content(path, format!("is no cluster key ({reason}): {fix}"))
+            KeyError::content(path, format!("is not a cluster key ({reason}): {fix}"))
         })
     }
 

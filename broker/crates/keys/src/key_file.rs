@@ -86,7 +86,7 @@ pub(crate) fn decode(content: &[u8]) -> Result<ClusterKey, &'static str> {
     }
     let file: KeyFile = table.try_into().map_err(|_| "a part is missing or unknown")?;
     let longest_name = link_name(corelog_protocol::ids::BrokerId(u32::MAX), &file.server_name);
-    DnsName::try_from(longest_name).map_err(|_| "`server_name` is no host name")?;
+    DnsName::try_from(longest_name).map_err(|_| "`server_name` is not a host name")?;
     let secret = STANDARD.decode(&file.secret).ok().filter(|secret| secret.len() == 32);
     let rotation = match (file.next_authority, file.previous_authority) {
         (None, None) => Rotation::None,

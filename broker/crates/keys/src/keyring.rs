@@ -153,7 +153,7 @@ impl Keyring {
                 *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(current);
                 files.issued_at = Some(now);
             }
-            Err(error) => tracing::error!("keeping the former certificates: {error}"),
+            Err(error) => tracing::error!("keeping the previous certificates: {error}"),
         }
     }
 

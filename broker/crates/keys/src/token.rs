@@ -33,7 +33,7 @@ pub struct VerifiedToken {
 pub enum TokenError {
     #[error("this broker accepts no tokens: set `oauth.keys`")]
     NotConfigured,
-    #[error("the token is no signed JSON Web Token")]
+    #[error("the token is not a signed JSON Web Token")]
     Malformed,
     #[error("the token's algorithm is not RS256, PS256, ES256 or EdDSA")]
     Algorithm,
@@ -42,7 +42,7 @@ pub enum TokenError {
     /// The identity provider may have the key. The client should try again.
     #[error("the token's key is not known yet: the keys are being fetched")]
     KeyPending,
-    #[error("the token's signature is wrong")]
+    #[error("the token's signature is invalid")]
     Signature,
     #[error("the token's `iss` is not `oauth.issuer`")]
     Issuer,
@@ -93,7 +93,7 @@ impl KeySet {
             keys: Vec<serde_json::Value>,
         }
         let document: Document =
-            serde_json::from_slice(json).map_err(|_| "it is no JSON Web Key Set")?;
+            serde_json::from_slice(json).map_err(|_| "it is not a JSON Web Key Set")?;
         let keys = document.keys.into_iter().filter_map(|key| serde_json::from_value(key).ok());
         let keys: Vec<Key> = keys.filter_map(Key::new).collect();
         if keys.is_empty() {

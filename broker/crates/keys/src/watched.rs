@@ -77,7 +77,7 @@ impl<T> Watched<T> {
                 if self.problem.as_ref() != Some(&problem) {
                     tracing::error!(
                         setting = self.setting,
-                        "keeping the former content: {problem}"
+                        "keeping the previous content: {problem}"
                     );
                 }
                 self.problem = Some(problem);

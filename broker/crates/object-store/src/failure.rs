@@ -37,12 +37,13 @@ pub fn translate(name: &str, error: &object_store::Error) -> BucketError {
     }
 
     let mut cause = match (status, code) {
-        (Some(status), Some(code)) => format!("the store answers {status}, {code}"),
-        (Some(status), None) => format!("the store answers {status}"),
+        (Some(status), Some(code)) => format!("the store returned {status}, {code}"),
+        (Some(status), None) => format!("the store returned {status}"),
         (None, _) => without_urls(&chain().last().unwrap_or(error).to_string()),
     };
     if request.is_some_and(|request| request.to_string().contains(INSTANCE_SERVICE)) {
-        cause = format!("the environment has no credentials, and the instance gives none: {cause}");
+        cause =
+            format!("the environment has no credentials, and the instance provides none: {cause}");
     }
     BucketError::new(BucketErrorKind::Unavailable, name, cause)
 }
@@ -107,7 +108,7 @@ mod tests {
         let error = error_after("403 Forbidden", body);
 
         assert_eq!(error.kind, BucketErrorKind::Unavailable);
-        assert_eq!(&*error.cause, "the store answers 403 Forbidden, SignatureDoesNotMatch");
+        assert_eq!(&*error.cause, "the store returned 403 Forbidden, SignatureDoesNotMatch");
         assert_eq!(without_urls("no proxy\nhttp://me:SECRET@host"), "no proxy URL");
     }
 

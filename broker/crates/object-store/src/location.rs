@@ -34,7 +34,7 @@ pub enum LocationError {
          AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
     )]
     HasSettings,
-    #[error("the bucket's directory overlaps the data directory {}: choose one beside it", .0.display())]
+    #[error("the bucket's directory overlaps the data directory {}: choose one outside it", .0.display())]
     OverlapsData(PathBuf),
 }
 

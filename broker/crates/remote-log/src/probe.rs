@@ -35,7 +35,7 @@ impl Probe {
             return wrong("the store ignores the condition `If-None-Match`, which claims need");
         }
         if bucket.get(&name, Some(1..5)).await? != content[1..5] {
-            return wrong("the store returns other bytes than were written");
+            return wrong("the store returned different bytes from those written");
         }
 
         bucket.delete(vec![name.as_str().into()]).await?;

@@ -20,13 +20,13 @@ pub enum RestoreError {
     #[error("No such restore point has the topic {0}: check its name, or choose another point.")]
     NoSuchTopic(String),
     #[error(
-        "Restore point {point} is unusable: {cause}. Upgrade corelogd if the point is of a later release, or put that \
-         object back. Otherwise --accept-lost-objects takes the newest usable point."
+        "Restore point {point} is unusable: {cause}. Upgrade corelogd if the point is from a later release, or \
+         put that object back. Otherwise --accept-lost-objects takes the newest usable point."
     )]
     UnusablePoint { point: PointId, cause: BucketError },
     #[error(
         "No such restore point is usable. The newest is {point}: {cause}. Put that object back, or choose another \
-         point of --list."
+         point from --list."
     )]
     NoUsablePoint { point: PointId, cause: BucketError },
     #[error(
@@ -39,7 +39,7 @@ pub enum RestoreError {
     Unsteady,
     #[error(
         "Restore point {point} lacks objects:\n{list}\nPut them back if you can. Otherwise --accept-lost-objects \
-         restores all that is intact."
+         restores everything that is intact."
     )]
     Defects { point: PointId, list: String },
     #[error(

@@ -24,8 +24,8 @@ const renderAccounts = (accounts) => accounts.length > 0 && [
     "#Transactions": (account) => bytes(account.transaction_bytes || null),
   }),
   h("p.muted", "An account is a user, or an application at an address.",
-    " Sizes are memory, and work is a part of one core.",
-    " At 100 % of its share an account waits or is refused, and the others go on."),
+    " Sizes are memory, and work is a fraction of one core.",
+    " At 100 % of its share an account waits or is refused, while the others are unaffected."),
   h("h2", "Connections"),
 ];
 
@@ -44,7 +44,7 @@ const renderClients = ({ rows, total, omitted, unreachable, accounts }) => [
   }),
   pager(total),
   h("p.muted", "One row for each connection, the busiest first. Those of the console are named corelog-admin.",
-    omitted > 0 && ` The filter also finds the ${count(omitted)} idler ones that are not listed.`),
+    omitted > 0 && ` The filter also finds the ${count(omitted)} less busy ones that are not listed.`),
 ];
 
 export const clients = {

@@ -42,7 +42,7 @@ const ACTIONS = {
     title: ({ topic }) => `Produce to ${topic}`,
     form: () => [
       h("div.pair", input("Key", "key", { placeholder: "none" }), number("Partition", "partition", { placeholder: "by key" })),
-      h("p.muted", "Keys are placed as by Java's client. The default of librdkafka and confluent-kafka differs: enter the partition then."),
+      h("p.muted", "Keys are partitioned as in the Java client. For the default of librdkafka or confluent-kafka, enter the partition."),
       area("Value", "value", 5),
       area("Headers", "headers", 2, "name=value, one per line"),
       h("label.check", h("input", { name: "tombstone", type: "checkbox" }), "Send a null value (a tombstone)"),
@@ -62,7 +62,7 @@ const ACTIONS = {
   "topic/alter": {
     button: "Change settings",
     title: ({ topic }) => `Change ${topic}`,
-    form: () => settings(". A name alone returns to the default"),
+    form: () => settings(". A name alone restores the default"),
     input: ({ configs, ...rest }) => ({
       ...rest,
       configs: lines(configs).filter((line) => line.includes("=")),
@@ -77,7 +77,7 @@ const ACTIONS = {
   },
   "topic/unprotect": {
     button: "Lift protection",
-    title: ({ topic }) => `Lift the protection of ${topic}`,
+    title: ({ topic }) => `Remove the protection of ${topic}`,
     done: ({ name }) => `Topic ${name} can be deleted again.`,
   },
   "topic/delete": {

@@ -7,7 +7,7 @@ const TONES = { owner: "healthy", read_only: "degraded" };
 
 const withoutBucket = ({ summary }) => h("section.card",
   h("p.sentence", prose(summary), "."),
-  h("p.muted", "With a bucket, old records leave the disks and stay readable, and restore points protect against the loss of the cluster."));
+  h("p.muted", "With a bucket, old records are evicted from disk but stay readable, and restore points protect against the loss of the cluster."));
 
 function points({ state, newest_point: point, point_interval_ms, points_kept_ms, held }) {
   const isOwner = state === "owner";
@@ -29,7 +29,7 @@ const records = ({ state, local_retention_ms, activity }) => [
   h("section.card",
     figures({
       "To upload": bytes(activity.backlog_bytes),
-      History: bytes(activity.history_bytes),
+      "Remote log": bytes(activity.history_bytes),
       Backup: bytes(activity.backup_bytes),
       "Disks keep": state === "owner" ? millis(local_retention_ms) : "all new ones",
       "Disks full in": activity.seconds_until_full == null ? "no growth" : duration(activity.seconds_until_full),
@@ -38,7 +38,7 @@ const records = ({ state, local_retention_ms, activity }) => [
       `Partitions with records that only the bucket has: ${count(activity.evicted_partitions)}. `,
       "The backup has compacted topics, queues and groups, which also stay on the disks."),
     activity.lanes_unknown > 0 && notice("degraded", `These figures lack lanes whose leader has not reported: ${activity.lanes_unknown}.`)),
-  h("h2", "Requests since the brokers' starts"),
+  h("h2", "Requests since the brokers started"),
   h("section.card", figures({
     PUT: count(activity.puts),
     Uploaded: bytes(activity.put_bytes),

@@ -50,7 +50,7 @@ function chosenIndex(spec) {
 
 function parts(spec) {
   const { title, lines, format, firstMs, stepMs, isLatency } = spec;
-  if (newestKnown(spec) < 0) return [h("h2", title), h("p.muted.blank", spec.blank ?? "No data in this time. The first point takes 20 s.")];
+  if (newestKnown(spec) < 0) return [h("h2", title), h("p.muted.blank", spec.blank ?? "No data for this period. The first point takes 20 s.")];
   const { ticks, height } = scale(spec);
   const [last, chosen] = [lastIndex(spec), chosenIndex(spec)];
   const [x, y] = [(index) => (WIDTH * index) / last, (value) => HEIGHT * (1 - height(value))];

@@ -136,7 +136,7 @@ function renderMoment({ time_ms, step_ms, causes, requests, changes }) {
       h("p", "No recorded produce request took 2 ms or more within a broker. If a client saw more, look at it and at the network."))),
     h("h2", "The slowest requests, of up to 8 cores"),
     table(requests, "No produce request is recorded for these 10 s.", { Core: null, ...requestColumns, "#Size": (request) => bytes(request.bytes || null) }),
-    changeList("Changes of the health around this time", changes),
+    changeList("Health changes around this time", changes),
     minutesAgo <= WHY_SLOW_MINUTES_MAX && commandBox(`corelog why-slow --last ${minutesAgo}m`, "The causes since then, on the command line"),
   ];
 }

@@ -23,7 +23,7 @@ export function pager(total, parameter = "skip") {
 
 /** For data that a broker still has without a quorum. `unknown` names the parts that it cannot know. */
 export const quorumNotice = (hasQuorum, unknown) =>
-  !hasQuorum && notice("critical", `This broker has no contact with a quorum. It shows its last knowledge, and cannot know ${unknown}.`);
+  !hasQuorum && notice("critical", `This broker has no contact with a quorum. It shows its last known state, and cannot know ${unknown}.`);
 
 export const topicLink = (topic) => (topic === "(other)" ? topic : link(topic, "topic", { topic }));
 export const groupLink = (name) => link(name, "group", { name });

@@ -74,7 +74,7 @@ function details(record, { topic, format }) {
     h("dt", "Record"),
     h("dd.line",
       h("span.muted", `${bytes(record.value?.length ?? 0)} · timestamp ${time(record.timestamp_ms)}`),
-      link("Read on from here", "topic", { topic, partition, from: "oldest", offset, format })));
+      link("Continue from here", "topic", { topic, partition, from: "oldest", offset, format })));
 }
 
 export const recordHeadings = () =>

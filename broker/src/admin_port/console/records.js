@@ -22,7 +22,7 @@ class Scan {
   #isStopWanted = false;
   #problem = "";
   #status = h("span.muted", { role: "status" });
-  #progress = h("progress", { "aria-label": "Searched share of the topic" });
+  #progress = h("progress", { "aria-label": "Fraction of the topic searched" });
   #button = h("button");
   #notices = h("div.panel");
   #rows = h("div");

@@ -20,7 +20,7 @@ function keeps({ policy, retention_text: retention, retention_bytes_text: retent
 }
 
 const renderList = ({ rows, total, has_quorum, actions }) => [
-  quorumNotice(has_quorum, "whether topics have come or gone"),
+  quorumNotice(has_quorum, "whether topics were created or deleted"),
   h("div.line",
     h("span.muted", `${count(total)} ${total === 1 ? "topic" : "topics"}`),
     h("span.push", has_quorum && actionButtons(actions, {}, { current: { partitions: 1, policy: "delete" } }))),
@@ -69,7 +69,7 @@ function renderSummary(topic, _query, offsets) {
 
 const renderPartitions = ({ rows, total, has_quorum }, { topic }) => [
   quorumNotice(has_quorum, "leaders and offsets"),
-  table(rows, "There are no further partitions.", {
+  table(rows, "There are no more partitions.", {
     Partition: ({ partition }) => link(`Partition ${partition}`, "topic", { topic, partition }),
     Lane: ({ lane }) => (session.rights.cluster ? link(`Lane ${lane}`, "lane", { lane }) : `Lane ${lane}`),
     Leader: ({ leader }) => (leader ? `Broker ${leader}` : has_quorum ? "none" : "–"),

@@ -183,7 +183,7 @@ fn main() {
     }
 
     if config.is_moved {
-        tracing::warn!("a copy of the data would start too: leave out --moved at the next start");
+        tracing::warn!("a copy of the data would start too: omit --moved at the next start");
     }
     let (broker, signal) = signal.during(|| Broker::start(config.clone()));
     let broker = broker.unwrap_or_else(|error| refuse_start(&config, &error));

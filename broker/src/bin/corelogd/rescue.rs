@@ -49,7 +49,7 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
     if let Some(folder) = &arguments.write_survey {
         let files = survivors.write_surveys(folder)?;
         say(&format!(
-            "{survivors}Wrote {}. Keep it secret: it has the users.\nCopy the surveys of all \
+            "{survivors}Wrote {}. Keep it secret: it contains the users.\nCopy the surveys of all \
              brokers to each host, and run this again with --surveys FILE...",
             list(&files)
         ));
@@ -67,11 +67,11 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
         recovery.reuse_offsets();
     }
 
-    let warning = "This takes the directories out of their old cluster. There is no way back.";
+    let warning = "This takes the directories out of their old cluster. This cannot be undone.";
     let ask = || corelog_admin::ask_at_terminal(format!("\n{warning}"), "yes");
     let may_run = arguments.yes || (!arguments.dry_run && ask());
     if !may_run {
-        say(&format!("\nNothing was changed. To go on, run this again with --yes. {warning}"));
+        say(&format!("\nNothing was changed. To proceed, run this again with --yes. {warning}"));
         return Ok(i32::from(!arguments.dry_run));
     }
 
@@ -79,7 +79,7 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
     let mut steps = next_steps(&recovery.brokers(), &recovery.cluster_id(), is_secured);
     if let Some(url) = recovery.bucket_url() {
         steps += &format!(
-            "\n4. The cluster only reads its bucket. Unless another cluster shall own that, run\n   \
+            "\n4. The cluster only reads its bucket. Unless another cluster should own the bucket, run\n   \
              `corelog bucket attach {url} --take-over`."
         );
     }
@@ -88,8 +88,8 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
     say(&steps);
     if is_secured {
         say(
-            "Before you let clients in, review `corelog user list` and `corelog acl list`. If this copy was behind,\n\
-             deleted users, old passwords and revoked rights are valid again.",
+            "Before you let clients in, review `corelog user list` and `corelog acl list`. If this replica was \
+             behind,\ndeleted users, old passwords and revoked rights are valid again.",
         );
     }
     Ok(0)
@@ -98,12 +98,12 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
 fn next_steps(brokers: &[NewBroker], cluster_id: &str, is_secured: bool) -> String {
     let key = if is_secured { " Keep [security]: the key and the users stay." } else { "" };
     let clients = "Give clients only the new addresses, and restart them. If this replaces the old \
-                   cluster, keep its brokers stopped:\n   a majority of them would go on.";
+                   cluster, keep its brokers stopped:\n   a majority of them would keep the old cluster running.";
     if brokers.len() == 1 {
         return format!(
             "\nThe directories now belong to a single broker, with the number 1 and a new cluster \
              id.\n1. Remove the table [cluster] from its configuration, and start it.{key}\n\
-             2. {clients}\n3. Get copies again with `corelogd add-brokers`."
+             2. {clients}\n3. Restore replication with `corelogd add-brokers`."
         );
     }
 
@@ -125,7 +125,7 @@ fn next_steps(brokers: &[NewBroker], cluster_id: &str, is_secured: bool) -> Stri
         "\nThe directories now belong to a new cluster:{places}\n\
          1. Write its id and its addresses into [cluster] on each host, and start the brokers.{key}\n   \
          id = \"{cluster_id}\"\n   brokers = [{}]\n\
-         2. {clients}\n3. Each lane has one copy. Get more with {copies}.",
+         2. {clients}\n3. Each lane has one replica. Add more with {copies}.",
         entries.join(", ")
     )
 }

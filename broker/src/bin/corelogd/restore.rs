@@ -109,7 +109,7 @@ pub fn restore(arguments: &RestoreArguments) -> Result<(), StartError> {
 
     say(&report(&restored, restore.topic.as_deref()));
     if let Some(holder) = restore.directories.first() {
-        say(&format!("{} has all ends and losses.", holder.join(REPORT_FILE).display()));
+        say(&format!("{} lists all end offsets and losses.", holder.join(REPORT_FILE).display()));
     }
     say(&next_steps(&restore, &restored));
     Ok(())
@@ -199,7 +199,7 @@ fn next_steps(restore: &Restore, restored: &Restored) -> String {
         Mode::TakeOver => format!(
             "{start}\n\
              2. Keep the old brokers stopped, and restart all clients. Only their disks may have records after the point.\n\
-             3. Each lane has one copy. Get more with `corelogd add-brokers`."
+             3. Each lane has one replica. Add more with `corelogd add-brokers`."
         ),
     }
 }

@@ -188,7 +188,7 @@ fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
         ));
     }
     let copies = if plan.broker_count >= 3 && plan.broker_count - plan.new_brokers.len() < 3 {
-        "Copy all data to three brokers, then spread the load:\n   corelog cluster replicas 3"
+        "Replicate all data to three brokers, then spread the load:\n   corelog cluster replicas 3"
     } else {
         "Healing gives new brokers their share within minutes. To do that now:"
     };
@@ -246,16 +246,16 @@ fn last_step(profile: &Path) -> String {
 
 fn rotation_advice(step: RotationStep, key: &Path) -> String {
     let copy = format!(
-        "Copy {} to all brokers. Each applies it within 10 s, or at SIGHUP.",
+        "Copy {} to all brokers. Each applies it within 10 s, or on SIGHUP.",
         key.display()
     );
     let authorities = key.with_file_name(AUTHORITIES_FILE);
     let authorities = authorities.display();
     match step {
         RotationStep::TrustNew => format!(
-            "Step 1 of 3: the key trusts a new authority beside the old one.\n{copy}\nGive all \
+            "Step 1 of 3: the key trusts a new authority in addition to the old one.\n{copy}\nGive all \
              clients both authorities from {authorities}; --profiles-only writes them into \
-             profiles.\nFor Kafka's clients, put them into the file or setting that has the old \
+             profiles.\nFor Kafka clients, put them into the file or setting that has the old \
              authority, and restart them.\nRun this command again only after both: the next step locks out each \
              broker and client that lacks the new one."
         ),

@@ -296,7 +296,7 @@ fn keyboard_alone_finds_a_topic_and_produces_to_it() {
     browser.sees("summary", "keytyped");
     browser.tab_to("keytyped");
     browser.press(&ENTER.to_string());
-    browser.sees("details[open]", "Read on from here");
+    browser.sees("details[open]", "Continue from here");
 }
 
 #[test]

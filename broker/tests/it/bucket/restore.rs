@@ -155,7 +155,10 @@ fn clients_that_outlive_a_recovery_commit_no_half_transaction_and_skip_no_record
     clients_outlive(|root| {
         fs::rename(root.join("survivor"), root.join("new")).unwrap();
         let report = corelogd(root, "recover new --yes").unwrap();
-        assert!(report.contains("have all that restore point"), "{report}");
+        assert!(
+            report.contains("have everything that is in the bucket's restore point"),
+            "{report}"
+        );
         assert!(report.contains("Open transactions that abort: 1."), "{report}");
     });
 }
@@ -188,7 +191,7 @@ fn loss_is_refused_while_the_bucket_may_have_more_than_the_disks() {
     fs::remove_dir_all(root.join("live/lanes/1")).unwrap();
     fs::remove_file(root.join("live/manifests/1.manifest")).unwrap();
     let refusal = corelogd(root, "recover live --yes").unwrap_err();
-    assert!(refusal.contains("Lane 1 is on no survivor"), "{refusal}");
+    assert!(refusal.contains("Lane 1 is not on any survivor"), "{refusal}");
 
     fs::rename(root.join("bucket"), root.join("unmounted")).unwrap();
     assert!(corelogd(root, "recover older --yes").unwrap_err().contains("may have more"));

@@ -68,7 +68,7 @@ fn empty_file_or_kafka_file_among_profiles_is_named_and_no_profile_changes() {
     let before = fs::read(folder.join("admin.profile")).unwrap();
     let update =
         "rotate-key cluster/cluster.key --profiles-only --profile admin.profile --profile wrong";
-    for (text, problem) in [("", "is empty"), ("bootstrap.servers=a:9092\n", "Kafka's clients")] {
+    for (text, problem) in [("", "is empty"), ("bootstrap.servers=a:9092\n", "Kafka clients")] {
         fs::write(folder.join("wrong"), text).unwrap();
         let output = run_in(folder, &update.split(' ').collect::<Vec<_>>());
         let sentence = refusal(&output, FatalReason::Config);
@@ -194,7 +194,7 @@ fn secured_cluster_keeps_its_records_and_never_starts_without_the_key() {
     refused(corelogd(&config).env("CORELOG_SECURITY_KEY", ""), "is empty: give it a value");
     refused(corelogd(&config).arg("--insecure"), "remove one of them");
     fs::write(folder.join("cluster.key"), "").unwrap();
-    refused(&mut corelogd(&config), "is no cluster key");
+    refused(&mut corelogd(&config), "is not a cluster key");
     fs::remove_file(folder.join("cluster.key")).unwrap();
     refused(corelogd(&config).arg("--check-config"), "Cannot read");
     for lines in ["", "security.key = ''", "security.insecure = true"] {

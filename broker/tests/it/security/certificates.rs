@@ -185,7 +185,7 @@ fn new_naming_waits_for_all_brokers_and_for_the_deny_that_it_would_void() {
     site.add(Permission::Deny, "shop", "deny-test").unwrap();
 
     site.restart_with(0, "DEFAULT");
-    site.await_finding("naming_not_in_force", Some("has another one"));
+    site.await_finding("naming_not_in_force", Some("has a different value"));
     site.await_name(0, "test", Ok("shop"));
 
     site.restart_with(1, "DEFAULT");

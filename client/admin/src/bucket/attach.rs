@@ -149,8 +149,8 @@ fn eviction_preview(session: &Session, local_ms: u64) -> Result<Preview> {
     evicted.sort_by_key(|(size, ..)| Reverse(*size));
 
     let text = format!(
-        "Records leave the disks after {}, or earlier on a low disk. The bucket then has their only copy. \
-         This concerns all new topics, and {} with {} on all disks.",
+        "Records are evicted from disk after {}, or earlier if space is low. The bucket then has their only copy. \
+         This affects all new topics, and {} with {} on all disks.",
         millis(local_ms),
         counted(evicted.len() as u64, "topic"),
         bytes(evicted.iter().map(|(size, ..)| size).sum()),
@@ -219,7 +219,7 @@ impl Change for DetachBucket {
             });
         Ok(Preview::default().loss(None, "restore points", text.into()).note(format!(
             "Do not delete {} afterwards. It has the only copy of old records of {partitions}, and the \
-             brokers go on reading them there.",
+             brokers continue to read them from there.",
             status.url
         )))
     }

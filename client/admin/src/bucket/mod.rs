@@ -132,7 +132,7 @@ impl Operation for VerifyBucket {
         let fix = "put the objects back from the bucket's older versions, and verify again; if they are \
                    lost, `corelog cluster status` names the next step, such as --accept-loss";
         Err(ErrorKind::Refused
-            .error("objects are missing or corrupt, so no record leaves the disks", fix))
+            .error("objects are missing or corrupt, so no records are evicted from disk", fix))
     }
 }
 
@@ -273,16 +273,15 @@ fn wait_until(
         let status = session.admin.bucket()?;
         // After a reconnect, the response comes from another broker, which may be lagging.
         let progress = match status.version < wait.version {
-            true => Some("the answering broker has not got the request yet".into()),
+            true => Some("the answering broker has not received the request yet".into()),
             false => pending(&status),
         };
         let Some(progress) = progress else { return Ok(status) };
 
         if started.elapsed() >= time_max {
-            let message = format!("{} has not ended yet ({progress})", wait.work);
-            return Err(
-                ErrorKind::Unreachable.error(message, "it goes on, see `corelog bucket status`")
-            );
+            let message = format!("{} has not finished yet ({progress})", wait.work);
+            return Err(ErrorKind::Unreachable
+                .error(message, "it continues in the background: see `corelog bucket status`"));
         }
         if progress != shown {
             session.show_progress(&progress);

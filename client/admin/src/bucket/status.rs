@@ -124,14 +124,14 @@ impl BucketFigures {
             lanes => format!(", without {}", counted(lanes.into(), "silent lane")),
         };
         let stored = format!(
-            "{} of history, {} of backup{lack}",
+            "{} of remote log, {} of backup{lack}",
             bytes(self.history_bytes),
             bytes(self.backup_bytes)
         );
         let evicted =
             format!("old records of {}", counted(self.evicted_partitions.into(), "partition"));
         let disks = self.seconds_until_full.map_or("do not grow".into(), |seconds| {
-            format!("full in {} at their present growth", rough_duration(seconds))
+            format!("full in {} at the current growth rate", rough_duration(seconds))
         });
         let requests = format!(
             "{} PUT ({}), {} GET ({}), {} LIST, {} deleted, {} failed",
@@ -175,7 +175,7 @@ fn summary(status: &BucketStatusReply) -> String {
         BucketState::Owner => format!("the cluster writes to {url}"),
         BucketState::ReadOnly => format!(
             "the cluster only reads {url}, and takes no restore points: {reason}. Do not delete the \
-             bucket: it has the only copy of the records that have left the disks"
+             bucket: it has the only copy of the records that were evicted from disk"
         ),
     }
 }

@@ -19,7 +19,7 @@ impl Operation for ShowHealing {
             Some(healing) => Ok(Healing::of(healing, &status)),
             None if status.brokers.len() == 1 => {
                 let off = HealingStatus { state: HealingState::Off, ..HealingStatus::default() };
-                let summary = "a single broker has no other copy to heal from".into();
+                let summary = "a single broker has no other replica to heal from".into();
                 Ok(Healing { summary, ..Healing::of(off, &status) })
             }
             None => {
@@ -115,23 +115,23 @@ fn summary(healing: HealingStatus) -> String {
     match healing.state {
         HealingState::Off => "healing is off, by `cluster.replace_after_ms = 0`".into(),
         HealingState::Paused => {
-            format!("healing is paused, with {lost}: `corelog cluster healing resume` ends that")
+            format!("healing is paused, with {lost}: `corelog cluster healing resume` restarts it")
         }
         HealingState::Idle => "healing has nothing to do".into(),
         HealingState::Waiting => {
             format!(
-                "a broker or a disk is absent: healing begins to rebuild its replicas in {wait}"
+                "a broker or a disk is absent: healing will start to rebuild its replicas in {wait}"
             )
         }
         HealingState::Rebuilding => format!("healing rebuilds {lost}"),
         HealingState::Settling => {
-            format!("healing spreads the replicas in {wait}, if the cluster stays steady")
+            format!("healing will rebalance the replicas in {wait}, if the cluster stays stable")
         }
-        HealingState::Sharing => "healing spreads replicas and leaders".into(),
+        HealingState::Sharing => "healing is rebalancing replicas and leaders".into(),
         HealingState::LeftToOperator => format!("healing leaves {lost} to an operator's command"),
         HealingState::TooManyAbsent => {
-            "healing has stopped, because many brokers have vanished at once: \
-            bring them back, or let it go on with `corelog cluster healing resume`"
+            "healing has stopped, because many brokers disappeared at once: \
+            bring them back, or continue with `corelog cluster healing resume`"
                 .into()
         }
         HealingState::NoBroker => {

@@ -23,12 +23,12 @@ pub fn replicas(status: &ClusterStatusReply, count: u8) -> Preview {
     }
 
     let text = format!(
-        "Deletes {dropped} of the {copies} copies of all lanes, with {}.",
+        "Deletes {dropped} of the {copies} replicas of all lanes, with {}.",
         bytes(dropped_bytes)
     );
     let preview = Preview::default().loss(dropped, "copies", text);
     match count {
-        1 => preview.note("With one copy, the loss of a disk loses its records."),
+        1 => preview.note("With one replica, the loss of a disk loses its records."),
         _ => preview,
     }
 }
@@ -42,7 +42,7 @@ pub fn only_copy(status: &ClusterStatusReply, lane: LaneId) -> Preview {
     Preview::default().loss(
         copies - 1,
         "copies",
-        format!("Leaves lane {lane} with 1 copy instead of {copies}."),
+        format!("Leaves lane {lane} with 1 replica instead of {copies}."),
     )
 }
 
@@ -50,10 +50,10 @@ pub fn only_copy(status: &ClusterStatusReply, lane: LaneId) -> Preview {
 pub fn removal(status: &ClusterStatusReply, broker: BrokerId) -> Preview {
     let count = status.lanes.iter().filter_map(|lane| lane.replica(broker)).count() as u64;
     let text = format!(
-        "Removes broker {broker} permanently, with its copies of {}.",
+        "Removes broker {broker} permanently, with its replicas of {}.",
         counted(count, "lane")
     );
-    Preview::default().loss(count, "copies", text).note("Other brokers get new copies first.")
+    Preview::default().loss(count, "copies", text).note("Other brokers get new replicas first.")
 }
 
 /// Adds the erasure of deleted topics to a preview, for these lanes, or for all lanes if none is given.
@@ -61,7 +61,7 @@ pub fn erasure(mut preview: Preview, status: &ClusterStatusReply, lanes: &[LaneI
     let chosen = status.lanes.iter().filter(|lane| lanes.is_empty() || lanes.contains(&lane.lane));
     let size = chosen.clone().filter_map(|lane| lane.bytes()).sum();
     let text = format!(
-        "Erases the bytes of deleted topics, and for that rewrites up to {} in {} on each replica.",
+        "Erases the bytes of deleted topics, which rewrites up to {} in {} on each replica.",
         bytes(size),
         counted(chosen.count() as u64, "lane"),
     );

@@ -129,5 +129,5 @@ fn invalid_input(error: impl ToString) -> Error {
 
 pub fn to_json(value: &impl Serialize) -> Result<String> {
     serde_json::to_string(value)
-        .map_err(|error| ErrorKind::Refused.error("the result is no JSON", error.to_string()))
+        .map_err(|error| ErrorKind::Refused.error("the result is not JSON", error.to_string()))
 }

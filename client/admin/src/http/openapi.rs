@@ -14,7 +14,7 @@ const ERRORS: [(&str, &str); 10] = [
         "403",
         "A right is missing, the port is read-only, or the request may come from another site.",
     ),
-    ("404", "The thing that the request names does not exist."),
+    ("404", "The requested resource does not exist."),
     ("409", "The cluster has refused the request."),
     ("410", "The search or tail has ended."),
     ("413", "The body lacks a length, or exceeds 64 KiB."),

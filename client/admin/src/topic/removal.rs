@@ -193,7 +193,7 @@ impl Change for DeleteTopic {
         if Topic::from(&info).protected {
             return Err(ErrorKind::Refused.error(
                 format!("topic {topic} is protected against deletion"),
-                format!("lift that with `corelog topic unprotect {topic}`"),
+                format!("remove the protection with `corelog topic unprotect {topic}`"),
             ));
         }
 

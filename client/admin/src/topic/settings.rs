@@ -135,7 +135,7 @@ impl CreateTopic {
         let policy = settings.cleanup.policy;
         if !policy.compacts() && settings.cleanup != (Cleanup { policy, ..Cleanup::default() }) {
             return Err(ErrorKind::Input.error(
-                "times of compaction are given, but the topic is not compacted",
+                "compaction times are given, but the topic is not compacted",
                 "add --policy compact or --policy compact,delete",
             ));
         }
@@ -176,7 +176,7 @@ impl Operation for CreateTopic {
 impl Change for CreateTopic {
     fn check(&self, session: &Session) -> Result<()> {
         if !self.if_missing && session.admin.describe_topic(&self.topic).is_ok() {
-            let message = format!("topic {} exists already", self.topic);
+            let message = format!("topic {} already exists", self.topic);
             return Err(ErrorKind::Refused.error(message, "choose another name"));
         }
         Ok(())

@@ -181,7 +181,7 @@ fn kafka_trust(context: &Context, tls: Option<&Tls>, options: &FileOptions) -> R
         (Some(_), Some(path)) => read_authority(path).map(Trust::Authority),
         (Some(tls), None) if shows_foreign_certificate(context, tls) => Err(Failure::new(
             Exit::Input,
-            "the brokers show Kafka's clients the certificate in `tls.certificate`, whose \
+            "the brokers show Kafka clients the certificate in `tls.certificate`, whose \
              authority this command does not know",
         )
         .fix(
@@ -251,7 +251,7 @@ fn kafka_servers(admin: &Admin, mut addresses: Vec<String>) -> Result<String> {
         addresses = brokers.iter().filter_map(|broker| first_port(&broker.kafka)).collect();
     }
     if addresses.is_empty() {
-        return Err(Failure::new(Exit::Refused, "no broker listens for Kafka's clients")
+        return Err(Failure::new(Exit::Refused, "no broker listens for Kafka clients")
             .fix("set `kafka.listen` on the brokers, or use --format corelog"));
     }
     Ok(addresses.join(","))
@@ -292,7 +292,7 @@ fn write_ca_file(pem: &str, tls: &Tls, wanted: Option<&Path>, output: &Output) -
             Exit::Refused,
             format!("cannot write the cluster's certificate to {}: {error}", path.display()),
         )
-        .fix("choose another place with --ca-file")
+        .fix("choose another path with --ca-file")
     })?;
     let path = path.display().to_string();
     output.progress().say(format!(

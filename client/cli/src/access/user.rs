@@ -146,9 +146,9 @@ fn random_password() -> Result<SecretString> {
 fn failure(name: &str, error: Error) -> Failure {
     match error.code() {
         Some(ErrorCode::UserExists) => {
-            Failure::new(Exit::Exists, format!("user {name} exists already")).fix(format!(
+            Failure::new(Exit::Exists, format!("user {name} already exists")).fix(format!(
                 "add rights with `corelog grant {name}`, or get a file with a new password: \
-                 `corelog user rotate {name}` ends the old one, unless you add --keep"
+                 `corelog user rotate {name}` revokes the old one, unless you add --keep"
             ))
         }
         Some(ErrorCode::UnknownUser) => {

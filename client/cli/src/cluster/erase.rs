@@ -18,7 +18,7 @@ use crate::operation::{Guarded, Runner, Yes, print_preview};
 
 /// The largest segment is rewritten within this time at any sensible rate.
 const PATIENCE: Duration = Duration::from_secs(600);
-const CONTINUE: &str = "the erasure goes on by itself once all replicas run and no cleaner is \
+const CONTINUE: &str = "the erasure continues automatically once all replicas are running and no cleaner is \
     paused; `corelog cluster status --all` shows it";
 
 /// Deletes a topic, and erases its lanes.
@@ -31,7 +31,7 @@ pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTop
         admin.describe_topic(topic).map_err(of_topic(topic)).map_err(|failure| {
             match failure.exit {
                 Exit::NotFound => failure
-                    .fix("if it is deleted already, erase its bytes with `corelog cluster erase`"),
+                    .fix("if it is already deleted, erase its bytes with `corelog cluster erase`"),
                 _ => failure,
             }
         })?;
@@ -101,7 +101,7 @@ impl Cluster<'_> {
             None => CONTINUE.to_owned(),
             Some(bucket) => {
                 let wait = format!(
-                    "the bucket keeps the bytes until its present restore points have expired, in {} without a hold",
+                    "the bucket keeps the bytes until its current restore points have expired, in {} without a hold",
                     millis(bucket.points_kept_ms)
                 );
                 self.output.progress().say(wait.clone());

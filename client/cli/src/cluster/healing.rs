@@ -21,7 +21,7 @@ pub fn run(runner: Runner<'_>, command: &HealingCommand) -> Result<()> {
             lines([healing.summary.clone(), copies])
         }),
         HealingCommand::Pause(pause) => runner.change(pause, Failure::from, |_| {
-            "healing is paused until `corelog cluster healing resume`; running copies go on".into()
+            "healing is paused until `corelog cluster healing resume`; copies in progress continue".into()
         }),
         HealingCommand::Resume(resume) => {
             runner.change(resume, Failure::from, |_| "healing is resumed".into())

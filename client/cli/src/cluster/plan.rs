@@ -67,9 +67,9 @@ impl Cluster<'_> {
     pub fn set_replicas(&mut self, count: u8, how: &PlanOptions, yes: Yes) -> Result<()> {
         self.admin.check(&Operation::SetReplicas { count })?;
         let done = match count {
-            1 => "every lane has one copy".into(),
+            1 => "every lane has one replica".into(),
             _ => format!(
-                "every lane has {count} copies; `corelog cluster balance` spreads their leaders"
+                "every lane has {count} replicas; `corelog cluster balance` spreads their leaders"
             ),
         };
         let guard = Guard { preview: &|status| previews::replicas(status, count), yes };
@@ -93,7 +93,7 @@ impl Cluster<'_> {
             );
         }
         let done = format!(
-            "disk {disk} of broker {broker} has no replicas: take it out of `data`, and restart the \
+            "disk {disk} of broker {broker} has no replicas: remove it from `data`, and restart the \
              broker. If it is the first one there, which has the metadata, first restart once with it \
              at the end"
         );
@@ -122,7 +122,7 @@ impl Cluster<'_> {
                 if how.no_wait {
                     return Err(Failure::new(
                         Exit::Input,
-                        format!("lane {lane} has one copy, and moves in several steps"),
+                        format!("lane {lane} has one replica, and moves in several steps"),
                     )
                     .fix("leave out --no-wait"));
                 }
@@ -135,7 +135,7 @@ impl Cluster<'_> {
                 Exit::Refused,
                 format!("not done: lane {lane} needs {count} replicas, each on a different broker"),
             )
-            .fix("change the number of copies with `corelog cluster replicas`")),
+            .fix("change the replication factor with `corelog cluster replicas`")),
         }
     }
 
@@ -248,8 +248,10 @@ fn step_text(step: &Operation, status: &ClusterStatusReply) -> String {
                     format!("lane {lane}: cancel the current reassignment")
                 }
                 ([], []) => format!("lane {lane}: wait for the current reassignment"),
-                (added, []) => format!("lane {lane}: add a copy on {}", brokers_text(added)),
-                ([], removed) => format!("lane {lane}: drop the copy on {}", brokers_text(removed)),
+                (added, []) => format!("lane {lane}: add a replica on {}", brokers_text(added)),
+                ([], removed) => {
+                    format!("lane {lane}: drop the replica on {}", brokers_text(removed))
+                }
                 (added, removed) => format!(
                     "lane {lane}: move a replica to {} from {}",
                     brokers_text(added),
@@ -260,7 +262,7 @@ fn step_text(step: &Operation, status: &ClusterStatusReply) -> String {
         Operation::MoveReplica { lane, broker, disk } => {
             format!("lane {lane}: move the replica on broker {broker} to disk {disk}")
         }
-        Operation::SetReplicas { count } => format!("set the number of copies to {count}"),
+        Operation::SetReplicas { count } => format!("set the replication factor to {count}"),
         Operation::Erase { .. }
         | Operation::SetCopyRate { .. }
         | Operation::Upgrade { .. }

@@ -120,7 +120,9 @@ fn unhealthy_reason(status: &ClusterStatusReply, restarting: Option<BrokerId>) -
         it.is_draining && restarting.is_some_and(|restarting| restarting != it.id)
     };
     if let Some(BrokerStatus { id, .. }) = status.brokers.iter().find(is_other_draining) {
-        return Some(format!("broker {id} is draining; `corelog cluster undrain {id}` ends that"));
+        return Some(format!(
+            "broker {id} is draining; `corelog cluster undrain {id}` cancels the drain"
+        ));
     }
     status.lanes.iter().find_map(|lane| {
         let mut others = lane.replicas.iter().filter(|replica| Some(replica.broker) != restarting);

@@ -32,7 +32,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
     if settings.cleanup.policy == corelog::CleanupPolicy::Queue {
         let topic = &command.topic;
         let text = format!(
-            "topic {topic} has the policy queue: records go when its queues have finished them, \
+            "topic {topic} has the policy queue: records are deleted when its queues have finished them, \
              even if group {group} has not read them"
         );
         output.warn(text);

@@ -84,5 +84,5 @@ fn take_bytes(object: &mut Object, name: &str) -> Result<Bytes, String> {
 
 fn refuse_unknown(rest: &Object) -> Result<(), String> {
     let unknown = rest.keys().find(|name| !IGNORED.contains(&name.as_str()));
-    unknown.map_or(Ok(()), |name| Err(format!("`{name}` is no field of a record")))
+    unknown.map_or(Ok(()), |name| Err(format!("`{name}` is not a field of a record")))
 }

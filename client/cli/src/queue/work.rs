@@ -193,9 +193,9 @@ fn report_outages(admin: &Admin, topic: &str, is_json: bool, has_ended: &Receive
         match (&result, was_reachable) {
             (Err(error), true) => warn(
                 is_json,
-                &format!("the queue does not answer, and this worker keeps trying: {error}"),
+                &format!("the queue is not responding; this worker keeps retrying: {error}"),
             ),
-            (Ok(_), false) => warn(is_json, "the queue answers again"),
+            (Ok(_), false) => warn(is_json, "the queue is responding again"),
             _ => {}
         }
         was_reachable = result.is_ok();

@@ -56,7 +56,7 @@ fn summary(figures: &ShardFigures) -> Vec<Line> {
             "busy {busy_percent}%, stolen {stolen_percent}%, queue {queue}, \
             connections {connections}, memory {used} of {budget}"
         )),
-        Style::Plain.of(format!("{commits} commits/s: write {write}; flush {flush}")),
+        Style::Plain.of(format!("{commits} write groups/s: write {write}; fsync {flush}")),
     ]
 }
 

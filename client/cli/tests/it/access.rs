@@ -331,7 +331,7 @@ fn quotas_are_set_listed_enforced_and_removed() {
     assert!(broker.run("admin", "quota set shop --disk 1GiB").stderr.contains("only topics"));
     for account in ["loader-*", "loader@10.0.0.7"] {
         let refused = broker.run("admin", &format!("quota set --client {account} --requests 5"));
-        assert!(refused.stderr.contains("holds for one client id"), "{}", refused.stderr);
+        assert!(refused.stderr.contains("applies to one client id"), "{}", refused.stderr);
     }
     broker.ok("admin", "quota set --topic shop-* --disk 2TiB");
     assert_eq!(broker.json("quota list --topic shop-a")[0]["limit"], 2_u64 << 40);

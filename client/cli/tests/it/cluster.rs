@@ -163,7 +163,7 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
     let moved = |replicas| ["cluster", "move", "--lane", &lane, "--replicas", replicas];
     host.refused(&moved("1,2"), 1, "needs 3 replicas");
     host.refused(&moved("1,2,2"), 1, "each on a different broker");
-    host.refused(&moved("3,1,2"), 1, "has these replicas already");
+    host.refused(&moved("3,1,2"), 1, "already has these replicas");
     host.refused(&moved("1,2,7"), 4, "broker 7");
     host.refused(&["cluster", "drain", "9", "--dry-run"], 4, "broker 9");
     host.refused(&["cluster", "drain", "1", "--disk", "1"], 4, "broker 1 has no disk 1");
@@ -316,9 +316,9 @@ fn operator_adds_one_broker_and_removes_another() {
     host.refused(
         &["cluster", "remove", "1"],
         2,
-        "Removes broker 1 permanently, with its copies of",
+        "Removes broker 1 permanently, with its replicas of",
     );
-    host.refused(&["cluster", "replicas", "1"], 2, "copies of all lanes");
+    host.refused(&["cluster", "replicas", "1"], 2, "replicas of all lanes");
     let planned = host.ok(&["cluster", "remove", "1", "--dry-run"]);
     assert!(planned.contains("remove broker 1"), "{planned}");
     assert_eq!(host.status()["brokers"].as_array().expect("brokers").len(), 4);

@@ -384,7 +384,7 @@ fn dry_run_fails_for_common_mistakes() {
     let Some(host) = Host::start() else { return };
     host.json("topic create wide --partitions 2");
     for (line, reason) in [
-        ("topic create t", "exists already"),
+        ("topic create t", "already exists"),
         ("topic alter wide --partitions 1", "cannot be removed"),
         ("topic alter t --config retention.ms=7d", "without a unit"),
         ("queue redrive t --queue typo", "typo"),

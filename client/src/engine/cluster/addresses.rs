@@ -177,7 +177,7 @@ impl Context {
     pub(crate) fn on_address_answered(&mut self, connection: usize, address: SocketAddr) {
         let Addresses { failed, answered, bootstrap, .. } = &mut self.addresses;
         if failed.remove(&address).is_some() {
-            tracing::info!(%address, "the broker answers again");
+            tracing::info!(%address, "the broker is responding again");
         }
         answered.retain(|it| bootstrap.contains(it) || self.cluster.advertiser_of(*it).is_some());
         answered.insert(address);

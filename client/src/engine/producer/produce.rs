@@ -27,8 +27,7 @@ use crate::engine::step::time::{MILLIS, Monotonic, Wall, nanos};
 use crate::engine::{Effect, Effects, FlushId, Latencies, Outgoing, ProducerConfig};
 use crate::{Durability, Error, Partitioner, Record, Refusal, partition_of_key};
 
-pub(crate) const INVALID_DELAY: &str =
-    "the headers `corelog-delay-ms` and `corelog-not-before-ms` need an integer of milliseconds";
+pub(crate) const INVALID_DELAY: &str = "the headers `corelog-delay-ms` and `corelog-not-before-ms` need a whole number of milliseconds";
 
 /// Memory charged per batch in addition to its bytes, for its entries in queues and maps.
 pub(crate) const BATCH_OVERHEAD_BYTES: usize = 256;

@@ -20,7 +20,7 @@ const RETRY_AGE_MS_MAX: i64 = 12 * 3_600_000;
 /// A producer id is retired once it has a sequence in this many partitions.
 const PARTITIONS_MAX: usize = 4_096;
 
-const NOT_ONE_LANE: &str = "the parts of the atomic write lie in different lanes: use a \
+const NOT_ONE_LANE: &str = "the parts of the atomic write are in different lanes: use a \
     transactional id, or create the topics with the config `beside`";
 const TOO_LARGE: Error = Error::InvalidArgument(
     "an atomic write must fit one frame of the broker, and accept at most 1,000 jobs: use a transactional id",

@@ -190,7 +190,9 @@ impl QueueConfig {
     /// [`Error::InvalidArgument`].
     pub fn check(&self) -> Result<(), Error> {
         if !self.topic.is_empty() && self.settings.dead_letter_topic == self.topic {
-            return Err(Error::InvalidArgument("a queue's own topic cannot take its dead letters"));
+            return Err(Error::InvalidArgument(
+                "a queue's own topic cannot be its dead-letter topic",
+            ));
         }
         self.creation()
             .check()

@@ -307,7 +307,8 @@ impl<T> Worker<'_, T> {
             }
             if let Some(receipt) = due.overdue.first() {
                 let QueueConfig { topic, queue, processing_max, .. } = &self.state.config;
-                tracing::warn!(topic, queue, %receipt, ?processing_max, "a job takes too long, and its lease runs out");
+                tracing::warn!(topic, queue, %receipt, ?processing_max, "a job is taking too long, and its \
+                    lease will expire");
             }
             // Detach the overdue jobs. It is the job that has failed, so the broker must not take the expiry of its
             // lease for a sign that the worker has died.

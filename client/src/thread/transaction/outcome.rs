@@ -22,7 +22,7 @@ pub enum TransactionError {
     /// The commit may have taken effect, and retrying cannot determine whether it did. A reply was lost, and then
     /// either a newer producer took over the transactional id or the broker forgot the write. Committed offsets, queues
     /// and topics show the actual outcome.
-    #[error("the commit may have taken effect, and its outcome can no longer be asked for: {0}")]
+    #[error("the commit may have taken effect, and its outcome can no longer be queried: {0}")]
     Indeterminate(#[source] Error),
 }
 

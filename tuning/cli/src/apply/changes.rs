@@ -75,7 +75,8 @@ impl Changes {
                 device.interrupts.iter().partition(|it| it.is_managed());
             if !managed.is_empty() {
                 let count = text::plural(managed.len(), "interrupt");
-                self.notes.push(format!("The kernel places {count} of {} by itself.", device.name));
+                self.notes
+                    .push(format!("The kernel places {count} of {} automatically.", device.name));
             }
             movable.extend(others.iter().map(|it| it.number));
         }

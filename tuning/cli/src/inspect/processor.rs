@@ -101,7 +101,7 @@ fn topology(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
             "cpu.tickless",
             Some(cores(&tree.cores(&format!("{CPU}/nohz_full")).unwrap_or_default())),
         )
-        .why("nohz_full stops the timer tick of a busy core, and makes its system calls dearer.");
+        .why("nohz_full stops the timer tick of a busy core, and makes its system calls more expensive.");
 }
 
 fn speed(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
@@ -176,7 +176,7 @@ fn competition(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
             "cpu.hypervisor",
             host.has_cpu_flag("hypervisor").map(|it| if it { "yes" } else { "not announced" }),
         )
-        .why("A hypervisor makes wake-ups dearer, and may hide the real topology.")
+        .why("A hypervisor makes wake-ups more expensive, and may hide the real topology.")
         .cost(
             measured
                 .and_then(|it| it.hops.first())
@@ -188,7 +188,7 @@ fn competition(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
             "cpu.steal",
             steal.map(|share| format!("{} of the busy time since boot", percent(share))),
         )
-        .why("While the hypervisor runs another guest, all partitions of a shard stand still.")
+        .why("While the hypervisor runs another guest, all partitions of a shard are stalled.")
         .flag(steal > Some(0.03), Warning, "# move to an instance type with dedicated cores")
         .cost(slowest_wake_up(measured));
     let pressure = tree

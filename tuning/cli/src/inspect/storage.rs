@@ -17,7 +17,7 @@ pub fn add(facts: &mut Facts, host: &Host, measured: Option<&Disk>) {
     let durable = measured.and_then(|it| it.durable_bandwidth(FlushMethod::Fdatasync, DEPTH_MAX));
     facts
         .add("cgroup.io", Some(limits))
-        .why("Beyond the limit, the kernel holds commits back for many milliseconds.")
+        .why("Beyond the limit, the kernel delays writes for many milliseconds.")
         .flag_unless(
             &["none"],
             Warning,
@@ -66,16 +66,16 @@ fn directory(facts: &mut Facts, volume: &Volume, measured: Option<&Disk>) {
     };
     let both = commit(FileState::Written).zip(commit(FileState::Reserved));
     facts.add("data.file_system", kind)
-        .why("ext4 and XFS overwrite in place. Layered and copy-on-write ones add work to each flush.")
+        .why("ext4 and XFS overwrite in place. Layered and copy-on-write ones add work to each fsync.")
         .flag_unless(&["ext4", "xfs"], Warning, elsewhere)
-        .cost(both.map(|(old, new)| format!("a commit takes {old} in written space, {new} in new space")));
+        .cost(both.map(|(old, new)| format!("a durable write takes {old} in written space, {new} in new space")));
     facts
         .add("data.on_root", volume.mount_point().map(|it| yes_no(it == "/")))
-        .why("On the root file system, commits wait behind the writes of other programs.")
+        .why("On the root file system, fsyncs wait behind the writes of other programs.")
         .flag_unless(&["no"], Advice, "# give the data a disk of its own, and name it with --data");
     facts
         .add("mount.barriers", volume.has_mount_option("nobarrier").map(|it| yes_no(!it)))
-        .why("Without barriers no flush reaches the disk: a power loss takes acknowledged records.")
+        .why("Without barriers no fsync reaches the disk: a power loss destroys acknowledged records.")
         .flag_unless(&["yes"], Warning, format!("mount -o remount,barrier {mount_point}"));
     let no_discard = match kind {
         Some("xfs") => {
@@ -87,7 +87,7 @@ fn directory(facts: &mut Facts, volume: &Volume, measured: Option<&Disk>) {
     };
     facts
         .add("mount.discard", volume.has_mount_option("discard").map(yes_no))
-        .why("Each deleted segment is trimmed at once, and commits can wait behind that.")
+        .why("Each deleted segment is trimmed at once, and writes can wait behind that.")
         .flag_unless(&["no"], Advice, no_discard);
     let atime =
         ["noatime", "relatime"].into_iter().find(|it| volume.has_mount_option(it) == Some(true));
@@ -97,7 +97,7 @@ fn directory(facts: &mut Facts, volume: &Volume, measured: Option<&Disk>) {
         .flag(atime.is_none(), Advice, format!("mount -o remount,noatime {mount_point}"));
     facts
         .add("data.disks", joined(volume.disks.iter().map(|disk| disk.name.clone())))
-        .why("A flush waits for the slowest of these disks.");
+        .why("An fsync waits for the slowest of these disks.");
 }
 
 fn durability(facts: &mut Facts, host: &Host, disk: &Device, measured: Option<&Disk>) {
@@ -107,21 +107,26 @@ fn durability(facts: &mut Facts, host: &Host, disk: &Device, measured: Option<&D
     let smaller = "# use a disk with blocks of at most 4096 bytes";
     facts
         .add("disk.logical_block", logical.map(bytes))
-        .why("Commits are aligned to 4 KiB, and direct I/O needs whole logical blocks.")
+        .why("Write groups are aligned to 4 KiB, and direct I/O needs whole logical blocks.")
         .flag(logical > Some(BLOCK_BYTES), Blocker, smaller);
     facts
         .add("disk.physical_block", physical.map(bytes))
-        .why("A disk with blocks above 4 KiB rewrites earlier commits together with a new one.")
+        .why(
+            "A disk with blocks above 4 KiB rewrites earlier write groups together with a new one.",
+        )
         .flag(physical > Some(BLOCK_BYTES), Warning, smaller);
     let commit = |method| measured?.small_commit(method);
-    facts.add("disk.spinning", number("queue/rotational").map(|_| yes_no(host.is_spinning(disk))))
-        .why("A spinning disk needs milliseconds per commit. The claim of a virtual disk is ignored.")
+    facts
+        .add("disk.spinning", number("queue/rotational").map(|_| yes_no(host.is_spinning(disk))))
+        .why(
+            "A spinning disk needs milliseconds per fsync. The claim of a virtual disk is ignored.",
+        )
         .flag_unless(&["no"], Warning, "# use an SSD")
-        .cost(commit(FlushMethod::Fdatasync).map(|it| format!("a commit takes {it}")));
+        .cost(commit(FlushMethod::Fdatasync).map(|it| format!("a durable write takes {it}")));
     facts
         .add("disk.write_cache", host.tree.text(&disk.file("queue/write_cache")))
-        .why("With `write back` each commit needs a flush. Overriding this value loses records.")
-        .cost(measured.map(|it| format!("a flush takes {}", it.flush)));
+        .why("With `write back` each write group needs an fsync. Overriding this value loses records.")
+        .cost(measured.map(|it| format!("an fsync takes {}", it.flush)));
     let both = commit(FlushMethod::Dsync).zip(commit(FlushMethod::Fdatasync));
     facts
         .add("disk.fua", number("queue/fua").map(|it| yes_no(it == 1)))
@@ -129,13 +134,13 @@ fn durability(facts: &mut Facts, host: &Host, disk: &Device, measured: Option<&D
         .cost(both.map(|(dsync, fdatasync)| format!("O_DSYNC {dsync}, fdatasync {fdatasync}")));
     facts
         .add("disk.flush", measured.map(|it| flush_doubt(host, disk, it).unwrap_or("plausible")))
-        .why("A flush faster than the medium ends in a cache, which must survive a power loss.")
+        .why("An fsync faster than the medium ends in a cache, which must survive a power loss.")
         .flag_unless(
             &["plausible"],
             Warning,
             "# ask the vendor about power-loss protection; keep replicas in other zones",
         )
-        .cost(measured.map(|it| format!("a flush takes {}", it.flush)));
+        .cost(measured.map(|it| format!("an fsync takes {}", it.flush)));
 }
 
 /// Returns why the disk appears to ignore fsyncs. Timing is only a hint, and only a power-loss test can prove it.
@@ -169,9 +174,9 @@ fn queues(facts: &mut Facts, host: &Host, disk: &Device, measured: Option<&Disk>
         .cost(measured.map(|it| {
             format!("{} random reads/s from one core", count(it.random_reads_per_second as f64))
         }));
-    facts
-        .add("disk.queue_depth", tree.number::<u64>(&disk.file("queue/nr_requests")))
-        .why("Further requests wait. Each lane has up to 4 commits in flight, besides its reads.");
+    facts.add("disk.queue_depth", tree.number::<u64>(&disk.file("queue/nr_requests"))).why(
+        "Further requests wait. Each lane has up to 4 write groups in flight, besides its reads.",
+    );
     facts
         .add("disk.completion_affinity", tree.text(&disk.file("queue/rq_affinity")))
         .why("With 0, the interrupted core completes the requests of all shards.")
@@ -185,7 +190,7 @@ fn queues(facts: &mut Facts, host: &Host, disk: &Device, measured: Option<&Disk>
     facts
         .add("disk.interrupts", interrupts(disk))
         .why("Each completion interrupts one of these cores.")
-        .cost(commits.map(|list| format!("a commit after a pause takes {list}")));
+        .cost(commits.map(|list| format!("a durable write after a pause takes {list}")));
 }
 
 /// Describes the interrupts of a disk or a network card.

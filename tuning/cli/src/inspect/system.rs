@@ -42,7 +42,7 @@ fn kernel(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {
     let shortage_cure = tree.text("observed/io_uring_cure").map(|cure| format!("# {cure}"));
     facts
         .add("io_uring.setup", tree.text("observed/io_uring"))
-        .why("Without io_uring the broker uses threads, which is as durable but slower.")
+        .why("Without io_uring the broker uses threads, which is just as durable but slower.")
         .flag_unless(&["works"], Warning, shortage_cure.as_deref().unwrap_or(cure));
     facts
         .add("io_uring.disabled", disabled)
@@ -99,7 +99,7 @@ fn limits(facts: &mut Facts, host: &Host) {
             "limit.threads",
             threads.map(|it| if it == u64::MAX { "unlimited".into() } else { it.to_string() }),
         )
-        .why("Flushes run on worker threads, up to 64 per shard.")
+        .why("fsyncs run on worker threads, up to 64 per shard.")
         .flag(
             threads < Some(64 * shards),
             Advice,

@@ -197,7 +197,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     } else if observed.is_some() {
         text::say_wrapped(
             "\nNo pool is proposed: no shard is half busy and has just a few quiet topics. If a \
-             producer suffers all the same, name its topic with --topic.",
+             producer suffers anyway, name its topic with --topic.",
         );
     }
     text::say(&format!(

@@ -37,8 +37,8 @@ impl Inputs<'_> {
         let with_headroom = |cores: f64, load: String| Demand {
             shards: ((cores / USED_SHARE_MAX).ceil() as usize).max(1),
             reason: format!(
-                "{load} about {cores:.2} cores, and a shard shall be at most half busy. Further \
-                 shards would only add flushes."
+                "{load} about {cores:.2} cores, and a shard should be at most half busy. More \
+                 shards would only add fsyncs."
             ),
         };
         if self.observed.is_some() {

@@ -41,7 +41,7 @@ impl<'a> Victims<'a> {
             if !shards.iter().flat_map(|shard| &shard.topics).any(|topic| topic.name == *name) {
                 return Err(Error::Plan(format!(
                     "`corelog top` shows no traffic of the topic {name} outside of a pool. To reserve \
-                     a core all the same, give --pool fast=1 in place of --topic"
+                     a core anyway, give --pool fast=1 in place of --topic"
                 )));
             }
         }
@@ -95,7 +95,7 @@ impl<'a> Victims<'a> {
         advice += "\nA topic chooses its pool when it is created, and `corelog topic copy` brings the records over. ";
         advice += &match loud.find(|topic| topic.lanes.iter().any(|lane| lanes.contains(lane))) {
             Some(topic) => format!(
-                "Do not give the present lanes to the pool: {} would come along.",
+                "Do not give the existing lanes to the pool: {} would come along.",
                 topic.name
             ),
             None => format!(

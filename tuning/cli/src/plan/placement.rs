@@ -127,7 +127,7 @@ pub fn place(
 
     let mut interrupts = Role::new(
         &service,
-        "Packets shall interrupt no shard. One physical core can do that work for about 16 shards.",
+        "Keeps network interrupts off the shards' cores. One physical core can do that work for about 16 shards.",
     );
     if host.container().is_some() {
         interrupts = Role::new(&[], "A container cannot move interrupts.");
@@ -155,7 +155,7 @@ pub fn place(
         ),
         _ => Role::new(
             &own,
-            "Deleting a segment takes milliseconds. So many shards get a core for that.",
+            "Deleting a segment takes milliseconds. With this many shards, it gets its own core.",
         ),
     };
     let own = take(&mut free, if wishes.local_clients { physical / 4 } else { 0 }, kept);
@@ -215,7 +215,7 @@ impl Demand {
         if let Some(memory) = host.memory_bytes() {
             limit(
                 (memory / 2 / SHARD_BYTES_MIN) as usize,
-                format!("{} of memory are too little for more.", text::bytes(memory)),
+                format!("{} of memory is not enough for more shards.", text::bytes(memory)),
             );
         }
         self
@@ -332,7 +332,7 @@ fn others(host: &Host, shard_cores: &[usize]) -> Role {
     let reason = if cores.is_empty() {
         "No core can be spared, so other programs run beside the shards."
     } else {
-        "Other programs and the kernel's workers stay here, since a pinned shard cannot evade them."
+        "Other programs and the kernel's workers stay here, since a pinned shard cannot avoid them."
     };
     Role { cores, reason: reason.into() }
 }

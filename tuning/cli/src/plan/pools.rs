@@ -85,7 +85,7 @@ impl Planner<'_> {
             && observed.shards.iter().any(|shard| shard.pool.is_some())
         {
             document.warn(
-                "The cluster's pools are kept. If they have `lanes` or `data`, copy those from the present layout.",
+                "The cluster's pools are kept. If they have `lanes` or `data`, copy those from the current layout.",
             );
         }
     }

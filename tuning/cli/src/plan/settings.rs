@@ -24,7 +24,7 @@ impl Planner<'_> {
         let for_disks = (self.inputs.host.volumes.len() as u64).div_ceil(self.shards());
         let (lanes_per_shard, reason) = match self.inputs.wishes.goal {
             Goal::Latency if for_disks <= 1 => {
-                (1, "With one lane, one flush covers all records of a shard.")
+                (1, "With one lane, one fsync covers all records of a shard.")
             }
             Goal::Throughput if for_disks <= 2 => {
                 (2, "With two lanes, a cluster can move half of a shard's load.")
@@ -44,7 +44,7 @@ impl Planner<'_> {
             None => (DEPTH_MAX, "The default, since the disk was not measured.".into()),
             Some((one, four)) => {
                 let figures = format!(
-                    "The disk commits {} with one in flight, {} with four.",
+                    "The disk writes {} with one write group in flight, {} with four.",
                     bandwidth(one),
                     bandwidth(four)
                 );
@@ -53,7 +53,7 @@ impl Planner<'_> {
                 match four as f64 * GAIN_MIN >= one as f64 {
                     true => (DEPTH_MAX, figures),
                     false => {
-                        (2, format!("{figures} Two still hide the flush behind the next write."))
+                        (2, format!("{figures} Two still hide the fsync behind the next write."))
                     }
                 }
             }
@@ -93,8 +93,9 @@ impl Planner<'_> {
         let wins = dsync.p50_ns as f64 * GAIN_MIN <= fdatasync.p50_ns as f64
             && dsync.p99_ns <= fdatasync.p99_ns
             && rate(FlushMethod::Dsync) * GAIN_MIN >= rate(FlushMethod::Fdatasync);
-        let reason =
-            format!("A small commit takes {dsync} with O_DSYNC, and {fdatasync} with fdatasync.");
+        let reason = format!(
+            "A small durable write takes {dsync} with O_DSYNC, and {fdatasync} with fdatasync."
+        );
         (if wins { FlushMethod::Dsync } else { FlushMethod::Fdatasync }, reason)
     }
 
@@ -104,7 +105,7 @@ impl Planner<'_> {
         self.write_budget(document);
         let io_bytes = (log.lanes_per_shard * (DEPTH_MAX + 1) * COMMIT_BYTES_MAX).max(IO_BYTES);
         let reason = format!(
-            "{} hold the open commit and all commits in flight of each lane.",
+            "{} hold the open write group and all write groups in flight of each lane.",
             bytes(io_bytes)
         );
         document.number("io_bytes", io_bytes, &reason);

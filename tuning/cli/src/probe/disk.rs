@@ -53,7 +53,7 @@ pub fn measure(
     let range = fill.run(backend, &file, room.min(WRITTEN_BYTES_MAX), time)?.bytes;
     file.sync_all()?;
 
-    let time = schedule.step("commits after a pause", 4.0) / cores.len() as u32;
+    let time = schedule.step("durable writes after a pause", 4.0) / cores.len() as u32;
     let mut idle_commits = Vec::new();
     for &core in cores {
         // io_uring's fsync workers belong to a thread, so use a new thread for each core.
@@ -83,7 +83,7 @@ pub fn measure(
         } else {
             0.5
         };
-        let time = schedule.step(&format!("commits of {}", text::bytes(bytes)), seconds);
+        let time = schedule.step(&format!("durable writes of {}", text::bytes(bytes)), seconds);
         let job = Job { operation: Operation::Commit(method), bytes, depth, ..large };
         let outcome = match state {
             Written => job.run(backend, &file, range, time)?,

@@ -87,13 +87,15 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         ));
     }
     if cfg!(debug_assertions) {
-        text::warn("This is a debug build, which measures too low rates: build with --release.");
+        text::warn(
+            "This is a debug build, which measures rates that are too low: build with --release.",
+        );
     }
     let facts = crate::inspect::facts(&host, None);
     let pressure =
         facts.iter().find(|it| it.id == "cpu.pressure" && it.is_finding()).map(|it| it.headline());
     if let Some(pressure) = &pressure {
-        text::warn(&format!("Other programs may disturb the probe ({pressure})."));
+        text::warn(&format!("Other programs may add noise to the probe ({pressure})."));
     }
     let before = ProcessorTimes::read();
     let mut capacity = measure(arguments, &host)?;
@@ -101,7 +103,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         .zip(ProcessorTimes::read())
         .and_then(|(before, after)| after.disturbance_since(before));
     if let Some(during) = &during {
-        text::warn(&format!("The probe was disturbed: {during}."));
+        text::warn(&format!("The probe ran on a noisy host: {during}."));
     }
     capacity.disturbance = during.or(pressure);
     text::say_wrapped(&format!("{}\n", host.title()));

@@ -44,7 +44,7 @@ pub fn sections(host: &Host, capacity: &Capacity) -> Vec<Section> {
     });
     let mut sections = vec![
         commits(disk),
-        Section::new("Cores", &["core", "wake-up", "checksum", "commit after a pause"], cores),
+        Section::new("Cores", &["core", "wake-up", "checksum", "write after a pause"], cores),
         hops("Hops to a core that spins, ns", processor, |hop| hop.spinning_ns),
         hops("Hops to a core that sleeps, µs", processor, |hop| hop.sleeping_ns / 1000),
         Section::new(
@@ -102,7 +102,7 @@ fn rates(host: &Host, capacity: &Capacity) -> Section {
         ("sequential reads", bandwidth(disk.read_bytes_per_second)),
         ("random 4 KiB writes", per_second(disk.random_writes_per_second)),
         ("random 4 KiB reads", per_second(disk.random_reads_per_second)),
-        ("flush", format!("{}, {honesty}", disk.flush)),
+        ("fsync", format!("{}, {honesty}", disk.flush)),
         ("memory copy", bandwidth(capacity.processor.copy_bytes_per_second)),
     ];
     for (name, network) in

@@ -101,7 +101,7 @@ fn limits_are_raised_and_restored_and_a_refused_one_rolls_everything_back() {
 
     // No kernel allows this many open files.
     folder.edit("layout.toml", "200", "9000000000");
-    folder.fails(&apply, "taken back");
+    folder.fails(&apply, "rolled back");
     assert_eq!(folder.read(SWAPPINESS), "60\n");
     child.wait().unwrap();
 }

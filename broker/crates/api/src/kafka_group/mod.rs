@@ -138,7 +138,7 @@ impl KafkaGroupRequest {
             Self::Classic { group, request } => check_name(group).and(request.check()),
             Self::Consumer { group, request } => check_name(group).and(request.check()),
             Self::List { home, after } => {
-                require(*home < GROUP_HOMES, "group list: no such home")?;
+                require(*home < GROUP_HOMES, "group list: no such coordinator partition")?;
                 require(after.len() <= GROUP_NAME_BYTES_MAX, "a group name has at most 249 bytes")
             }
         }

@@ -93,7 +93,7 @@ impl fmt::Display for BucketError {
         let name = &self.name;
         match self.kind {
             BucketErrorKind::Missing => write!(f, "the object {name} is missing")?,
-            BucketErrorKind::Exists => write!(f, "the object {name} exists already")?,
+            BucketErrorKind::Exists => write!(f, "the object {name} already exists")?,
             BucketErrorKind::Damaged => write!(f, "the object {name} is damaged")?,
             BucketErrorKind::Unavailable => write!(f, "the request for {name} has failed")?,
         }

@@ -48,7 +48,7 @@ impl ConfigError {
     /// The reason, as a message for the user.
     pub fn message(self) -> &'static str {
         match self {
-            Self::UnknownName => "no topic config has this name",
+            Self::UnknownName => "unknown topic config",
             Self::Value(key) => key.expected(),
             Self::NotAList => "items can be appended and subtracted only if the config is a list",
         }

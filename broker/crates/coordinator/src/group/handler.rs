@@ -25,7 +25,7 @@ use super::{Context, GroupError, Journal, topics};
 const SMALL_GROWTH_PARTITIONS: usize = 256;
 
 pub const UNKNOWN_GROUP: GroupError =
-    GroupError::new(ErrorCode::UnknownGroup, "no group of this name");
+    GroupError::new(ErrorCode::UnknownGroup, "the group does not exist");
 pub const UNKNOWN_MEMBER: GroupError =
     GroupError::new(ErrorCode::UnknownMember, "the member was removed from the group: join again");
 pub const STALE_EPOCH: GroupError =

@@ -29,7 +29,7 @@ pub const IS_SHARE_GROUP: GroupError = GroupError::new(
 );
 const NO_SHARE_GROUP: GroupError = GroupError::new(
     ErrorCode::UnknownGroup,
-    "the group is no share group: use another name, or delete the group",
+    "the group is not a share group: use another name, or delete the group",
 );
 
 /// The assignment last sent to a member, as a hash of each topic's id and partition count.

@@ -43,7 +43,7 @@ const NOTHING_TO_END: Refusal = Refusal::new(
 );
 const STALE_CONNECTION: Refusal = Refusal::new(
     ErrorCode::StaleConnection,
-    "the end of a transaction has come on an old connection",
+    "the end of a transaction arrived on an old connection",
 );
 
 /// A transactional id in memory.

@@ -144,7 +144,7 @@ impl ClusterSettings {
         let named = self.named_brokers()?;
         if named.len() > BROKERS_MAX {
             return fail(format!(
-                "`cluster.brokers` lists {}: {BROKERS_MAX} is the most.",
+                "`cluster.brokers` lists {}: the maximum is {BROKERS_MAX}.",
                 named.len()
             ));
         }
@@ -171,16 +171,16 @@ impl ClusterSettings {
             _ if self.join && named.len() == 1 => {
                 let number = named[0].number;
                 return fail(format!(
-                    "`cluster.join` is set but `cluster.brokers` lists broker {number} only: list some \
-                     that are there already, too."
+                    "`cluster.join` is set but `cluster.brokers` lists broker {number} only: also list some \
+                     of the existing brokers."
                 ));
             }
             _ => {}
         }
         if self.join && named.is_empty() {
             return fail(
-                "`cluster.join` is set but `cluster.broker` is 0: give this broker a number that no \
-                 other one has or had, and list it and some that are there in `cluster.brokers`.",
+                "`cluster.join` is set but `cluster.broker` is 0: give this broker a number that \
+                 has never been used, and list it and some existing brokers in `cluster.brokers`.",
             );
         }
         if !self.advertise.is_empty() && !is_host_and_port(&self.advertise) {

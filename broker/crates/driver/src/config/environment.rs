@@ -129,7 +129,7 @@ fn read(key: &str, default: &Value, text: &str) -> Result<Value, String> {
                     .map(integer)
                     .collect::<Result<_, _>>()
                     .map(Value::Array)
-                    .map_err(|_| "write whole numbers with commas between them".to_owned()),
+                    .map_err(|_| "write a comma-separated list of integers".to_owned()),
             }
         }
         _ => Ok(Value::String(text.into())),
@@ -270,7 +270,7 @@ mod tests {
         for (variable, text, part) in [
             ("CORELOG_SHARDS", "two", "`CORELOG_SHARDS` is \"two\": write a whole number."),
             ("CORELOG_SHARDS", "-1", "`CORELOG_SHARDS` is \"-1\": "),
-            ("CORELOG_CORES", "0,x", "`CORELOG_CORES` is \"0,x\": write whole numbers"),
+            ("CORELOG_CORES", "0,x", "`CORELOG_CORES` is \"0,x\": write a comma-separated list"),
             (
                 "CORELOG_CLUSTER_JOIN",
                 "yes",

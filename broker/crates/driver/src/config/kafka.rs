@@ -158,9 +158,9 @@ mod tests {
         let colliding = "nodes = 'shards'\nlisten = '127.0.0.1:1'\n[cluster]\nid = '0123456789abcdef0123456789abcdef'\n\
                          broker = 1\nbrokers = ['1@a:1', '1001@b:1']";
         for (text, part) in [
-            ("listen = '9092'", "`kafka.listen` has a wrong value: choose auto, off or IP:PORT"),
+            ("listen = '9092'", "`kafka.listen` has an invalid value: choose auto, off or IP:PORT"),
             ("advertise = '0.0.0.0:9092'", "write host or host:port"),
-            ("nodes = 'cores'", "`kafka.nodes` has a wrong value"),
+            ("nodes = 'cores'", "`kafka.nodes` has an invalid value"),
             ("nodes = 'shards'", "name the first one in `kafka.listen`"),
             ("default_partitions = 0", "`kafka.default_partitions` is 0: choose"),
             (colliding, "The node id of broker 1001 may collide"),

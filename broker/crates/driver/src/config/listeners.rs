@@ -84,7 +84,7 @@ impl Config {
         {
             if list.len() > LISTENERS_MAX {
                 return Err(ConfigError(format!(
-                    "`{setting}` lists {}: {LISTENERS_MAX} is the most.",
+                    "`{setting}` lists {}: the maximum is {LISTENERS_MAX}.",
                     list.len()
                 )));
             }

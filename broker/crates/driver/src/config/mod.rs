@@ -438,11 +438,11 @@ fn wrong_value(table: toml::Table, error: &toml::de::Error) -> ConfigError {
         };
         for (name, part) in parts {
             if let Err(error) = part.try_into::<Config>() {
-                return ConfigError(format!("`{name}` has a wrong value: {}.", error.message()));
+                return ConfigError(format!("`{name}` has an invalid value: {}.", error.message()));
             }
         }
     }
-    ConfigError(format!("A setting has a wrong value: {}", error.message()))
+    ConfigError(format!("A setting has an invalid value: {}", error.message()))
 }
 
 /// Returns the default configuration as TOML. Its keys are the valid ones.
@@ -518,12 +518,12 @@ mod tests {
             ("cores = [1, 1]", "a core of its own"),
             ("[log]\nsegment_bytes = 1", "`log.segment_bytes` is 1: choose a value from 65536"),
             ("cluster = \"0\"", "write `id` in [cluster]"),
-            ("listen = \"nowhere\"", "`listen` has a wrong value"),
+            ("listen = \"nowhere\"", "`listen` has an invalid value"),
             (
                 "[log]\nsegment_bytes = \"large\"",
                 "`log.segment_bytes` is \"large\": write a number of bytes",
             ),
-            ("[log]\nsegment_bytes = true", "`log.segment_bytes` has a wrong value"),
+            ("[log]\nsegment_bytes = true", "`log.segment_bytes` has an invalid value"),
             ("runtime.io = 'epoll'", "`auto`, `io_uring`, `threads`"),
             ("runtime = { io = 'threads', spin_us = 5 }", "needs io_uring"),
             ("listen = ", "not valid TOML"),

@@ -54,7 +54,7 @@ impl Config {
         match self.data.iter().position(|listed| listed == path) {
             Some(index @ 1..) => Ok(index as u16),
             _ => Err(ConfigError(format!(
-                "`pools` reserves {}: list it in `data` too, behind a directory for the other topics. The first directory cannot be reserved.",
+                "`pools` reserves {}: list it in `data` too, after a directory for the other topics. The first directory cannot be reserved.",
                 path.display()
             ))),
         }
@@ -88,7 +88,7 @@ mod tests {
         for (pool, cure) in [
             ("name = 'Fast', shards = 1", "[a-z0-9_-]"),
             ("name = 'fast', cores = [1]", "`shards`"),
-            ("name = 'fast', shards = 1, data = 'data'", "behind a directory"),
+            ("name = 'fast', shards = 1, data = 'data'", "after a directory"),
             ("name = 'fast', shards = 1, data = 'other'", "list it in `data`"),
         ] {
             let error = Config::parse(&format!("pools = [{{ {pool} }}]")).unwrap_err();

@@ -341,7 +341,7 @@ fn assign_numbers(
     }
     if by_number.len() > DISKS_MAX {
         let sentence = format!(
-            "A broker has at most {DISKS_MAX} data directories in its life: replace it by a new broker."
+            "A broker can have at most {DISKS_MAX} data directories in its lifetime: replace it with a new broker."
         );
         return Err(ConfigError(sentence).into());
     }

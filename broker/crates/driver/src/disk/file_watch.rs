@@ -46,8 +46,8 @@ impl NamedFile {
     pub fn log_loss(&self) {
         tracing::error!(
             file = %self.path.display(),
-            "a file was removed, replaced or cut while the broker runs: nothing more is written to its data directory; \
-             put the files back if you can, and restart the broker"
+            "a file was removed, replaced or truncated while the broker was running: nothing more is written \
+             to its data directory; put the files back if you can, and restart the broker"
         );
     }
 }

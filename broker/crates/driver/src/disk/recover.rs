@@ -134,7 +134,7 @@ impl Recovery {
                 return Err(unknown(format!("its restore point {later} is unusable ({cause})")));
             }
             return Ok(Some(format!(
-                "These disks have all that restore point {} of the bucket has.",
+                "These disks have everything that is in the bucket's restore point {}.",
                 point.id
             )));
         }
@@ -143,7 +143,7 @@ impl Recovery {
         Err(ConfigError(format!(
             "The bucket has more than these disks, in restore point {} from {age_seconds} s ago:\n{}\n\
              Nothing was changed. Run `corelogd restore {url} --take-over --data NEW_DIRECTORY` instead.\n\
-             Keep these disks, since they may have records from after that point. To read those, or to go on \
+             Keep these disks, since they may have records from after that point. To read those, or to continue \
              without the bucket's records, add --ignore-bucket.",
             point.id,
             shortfalls.join("\n")

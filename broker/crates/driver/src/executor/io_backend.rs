@@ -50,7 +50,7 @@ impl ChosenIo {
     /// After a fallback, returns the reason and how to enable io_uring.
     pub fn warning(&self) -> Option<String> {
         let Self::Fallback(Finding { sentence, .. }) = self else { return None };
-        Some(format!("I/O runs on threads, which is as durable but slower. {sentence}"))
+        Some(format!("I/O runs on threads, which is just as durable but slower. {sentence}"))
     }
 
     /// Starts one executor for each entry of `cores`. Returns their backend too, since this may still fall back.

@@ -63,7 +63,7 @@ impl StepTimer {
         counters.step_longest_us = counters.step_longest_us.max(busy.0 / 1_000);
         if busy > LONG_STEP {
             counters.steps_long += 1;
-            tracing::debug!(cause, us = busy.0 / 1_000, "a step of the shard was long");
+            tracing::debug!(cause, us = busy.0 / 1_000, "slow shard step");
         }
     }
 }

@@ -39,7 +39,7 @@ const UNSENT_BYTES_MAX: u32 = 256 << 10;
 const GATE_PAUSE: Duration = Duration::from_millis(1);
 
 const DISPLACED: &str = "too many connections without a preamble, and this address has the most: \
-    see `network.preambles_per_address_max` and the limit of open files";
+    see `network.preambles_per_address_max` and the open file limit";
 
 /// The protocol of a listening socket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

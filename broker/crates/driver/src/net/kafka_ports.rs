@@ -110,7 +110,7 @@ impl KafkaPorts {
         if let Some(path) = new_claim
             && let Err(error) = write_claim(&path, first.port())
         {
-            tracing::warn!(path = %path.display(), %error, "cannot note the port for Kafka clients");
+            tracing::warn!(path = %path.display(), %error, "cannot record the port for Kafka clients");
         }
         tracing::info!(
             address = %first,
@@ -162,7 +162,7 @@ fn bind_range(first: SocketAddr, shards: usize) -> Result<Bound, StartError> {
         for _ in 0..shards {
             let address = next.ok_or_else(|| {
                 ConfigError(format!(
-                    "There are no {shards} ports from {first} on: lower `kafka.listen`."
+                    "There is no room for {shards} ports starting at {first}: lower `kafka.listen`."
                 ))
             })?;
             let bound =

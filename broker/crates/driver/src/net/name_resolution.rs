@@ -101,8 +101,8 @@ pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
             config.cluster.broker = only.number;
             return Ok(());
         }
-        [] => "No entry of `cluster.brokers` leads",
-        _ => "Several entries of `cluster.brokers` lead",
+        [] => "No entry of `cluster.brokers` resolves",
+        _ => "Several entries of `cluster.brokers` resolve",
     };
     Err(ConfigError(format!(
         "{found} to {listen} on this host: give this broker's address with --listen, or its \
@@ -155,7 +155,7 @@ fn retry<T>(key: &str, pause: Duration, mut attempt: impl FnMut() -> Result<T, S
         match attempt() {
             Ok(found) => return found,
             Err(why) if failures.is_multiple_of(ATTEMPTS_PER_WARNING) => tracing::warn!(
-                "waiting for a name in `{key}` to get an address ({why}): if this lasts, check the name and \
+                "waiting for a name in `{key}` to resolve ({why}): if this persists, check the name and \
                  the name server"
             ),
             Err(_) => {}

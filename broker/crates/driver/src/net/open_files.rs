@@ -51,7 +51,7 @@ impl ConnectionLimits {
                 connections_max = limits.connections,
                 wanted = configured,
                 open_files_max,
-                "fewer connections per shard than configured: raise the limit of open files"
+                "fewer connections per shard than configured: raise the open file limit"
             );
         }
         limits

@@ -65,9 +65,9 @@ pub struct Results {
 /// Why there is no current result.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 pub enum NoResult {
-    #[error("the broker is starting, and recovers its logs")]
+    #[error("the broker is starting and is recovering its logs")]
     Recovering,
-    #[error("a shard of this broker does not answer")]
+    #[error("a shard of this broker is not responding")]
     ShardSilent,
 }
 

@@ -150,7 +150,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
         tracing::warn!("{}", finding.sentence);
     }
     for name in &config.removed_settings {
-        tracing::warn!("`{name}` has no effect any more: remove this setting.");
+        tracing::warn!("`{name}` no longer has any effect: remove this setting.");
     }
     if keyring.is_some() {
         resources.directories.iter().for_each(|directory| make_private(directory));

@@ -60,14 +60,14 @@ pub enum StartError {
     /// The directory may be a backup of a broker that still runs.
     #[error(
         "Data directory {path} looks like a copy of broker {broker}: {sign}. To restore or test a \
-         backup, make a new cluster of it with `corelogd recover`. If broker {broker} itself has \
-         moved, and never runs at its old place again, start it once with --moved."
+         backup, create a new cluster from it with `corelogd recover`. If broker {broker} itself has \
+         moved, and will never run at its old location again, start it once with --moved."
     )]
     CopyOfMember { path: PathBuf, broker: u32, sign: &'static str },
     /// The directory is older than the broker's other directories.
     #[error(
-        "Data directory {path} is outdated: this broker's other directories are newer. Take it \
-         out of `data`, so that its replicas are rebuilt. If it has the last copy of a lane, \
+        "Data directory {path} is outdated: this broker's other directories are newer. Remove it \
+         from `data`, so that its replicas are rebuilt. If it has the last replica of a lane, \
          start once with --accept-lost-files; if it has the metadata, see `corelogd recover`."
     )]
     OutdatedCopy { path: PathBuf },
@@ -87,7 +87,7 @@ pub enum StartError {
     )]
     DiskNotNamed { broker: u32, disk: u16 },
     #[error(
-        "Disk {disk} has this broker's metadata, and is missing in `data`. To take it away, start \
+        "Disk {disk} has this broker's metadata, and is missing in `data`. To remove it, start \
          once with it at the end of `data`. If it is lost, start a broker whose `cluster.brokers` \
          lists three or more once with --lost-disk {disk}."
     )]
@@ -98,12 +98,12 @@ pub enum StartError {
     RestoreUnfinished { path: PathBuf },
     #[error(
         "Data directory {path} has an identity, but its folders `lanes` and `manifests` are gone: put them back. \
-         To give all data up, empty the directory; a broker of a cluster then copies its data again."
+         To discard all data, empty the directory; a broker of a cluster then copies its data again."
     )]
     DataGone { path: PathBuf },
     #[error(
         "Data directory {path} has lanes, but `lanes/0` and `manifests/0.manifest` with the \
-         metadata are gone: put them back. To give all data up, empty the directory; a broker of \
+         metadata are gone: put them back. To discard all data, empty the directory; a broker of \
          a cluster then copies its data again."
     )]
     MetadataGone { path: PathBuf },
@@ -120,7 +120,7 @@ pub enum StartError {
     #[error(
         "Data directory {path} has cluster version {found}, which is too old for this corelogd, \
          and was left unchanged: start all brokers with release 0.4.0, run `corelog cluster \
-         upgrade`, and then install this release again. If the cluster is upgraded already, let \
+         upgrade`, and then install this release again. If the cluster is already upgraded, let \
          only this broker catch up under 0.4.0."
     )]
     ClusterVersionTooOld { path: PathBuf, found: u16 },
@@ -139,8 +139,8 @@ impl StartError {
     /// The host refused to create a thread or a socket.
     pub fn thread(error: io::Error) -> Self {
         let sentence = format!(
-            "Cannot create a thread or a socket ({error}): check the limits of threads (`ulimit \
-             -u`, `--pids-limit`, `TasksMax`) and of open files."
+            "Cannot create a thread or a socket ({error}): check the limits on threads (`ulimit \
+             -u`, `--pids-limit`, `TasksMax`) and open files."
         );
         Self::Runtime { sentence }
     }

@@ -66,7 +66,7 @@ pub fn start(beats: Vec<Arc<AtomicU64>>, patience: Duration) -> std::io::Result<
             let _ = std::thread::Builder::new().spawn(move || {
                 tracing::warn!(
                     seconds = pause.as_secs(),
-                    "this process stood still: it was stopped, or its host was suspended, swapping or overloaded"
+                    "this process was paused: it was stopped, or its host was suspended, swapping or overloaded"
                 );
             });
         }

@@ -118,7 +118,7 @@ fn healing_is_a_finding_only_if_it_needs_an_operator() {
     rig.facts.linked.pop();
     rig.after(1);
     let advice = &rig.evaluator.reply().findings[0].advice;
-    assert!(advice.contains("healing rebuilds the lost replicas now"), "{advice}");
+    assert!(advice.contains("healing is rebuilding the lost replicas now"), "{advice}");
 }
 
 #[test]
@@ -400,7 +400,7 @@ fn hung_disk_of_a_single_broker_is_a_finding() {
     rig.reports[0].faults =
         vec![Fault::FollowerBehind { lane: LaneId(1), broker: BrokerId(1), entries: 1 }];
     assert_eq!(rig.after(1), "replica_behind");
-    assert!(rig.evaluator.reply().findings[0].summary.contains("for its disk to flush"));
+    assert!(rig.evaluator.reply().findings[0].summary.contains("for its disk to fsync"));
 }
 
 #[test]

@@ -48,7 +48,7 @@ const SUBSCRIPTIONS_POLL_INTERVAL: Nanos = Nanos::from_millis(10);
 
 /// The coordinator sent the wrong kind of reply, which would be a broker bug.
 pub(super) const WRONG_REPLY: Refusal =
-    Refusal::new(ErrorCode::Internal, "the coordinator's reply does not fit the request");
+    Refusal::new(ErrorCode::Internal, "the coordinator's reply does not match the request");
 
 /// The error of a group request, with the message for its response.
 #[derive(Clone, Copy, Debug)]
@@ -287,7 +287,7 @@ pub(super) async fn delete_groups(
 async fn delete_group(broker: &Broker, group: &str) -> Result<(), GroupFailure> {
     broker.require_group(Operation::Delete, group)?;
     if !is_group_name(group) {
-        return Err(GroupFailure::new(KafkaError::GROUP_ID_NOT_FOUND, "no group of this name"));
+        return Err(GroupFailure::new(KafkaError::GROUP_ID_NOT_FOUND, "the group does not exist"));
     }
     super::share::delete_all_queues(broker, group).await?;
     let deletion = GroupRequest::Delete(GroupDelete { group: group.into() });

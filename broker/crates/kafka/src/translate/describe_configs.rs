@@ -365,7 +365,7 @@ fn describe(
         _ if !include_documentation => None,
         _ if read_only => Some(READ_ONLY_HELP.into()),
         no_effect => {
-            no_effect.map(|cause| format!("Without effect in Corelog: {}.", cause.reason()))
+            no_effect.map(|cause| format!("Has no effect in Corelog: {}.", cause.reason()))
         }
     };
     DescribeConfigsResponseResourceResult {

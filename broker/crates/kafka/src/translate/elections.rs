@@ -101,7 +101,10 @@ fn election_of(
     let (lane, placement) =
         cluster.partition(topic, index).ok_or_else(Failure::unknown_partition)?;
     if !needs_election(&placement, election_type) {
-        return Err(Failure::new(KafkaError::ELECTION_NOT_NEEDED, "the partition has its leader"));
+        return Err(Failure::new(
+            KafkaError::ELECTION_NOT_NEEDED,
+            "the partition already has its leader",
+        ));
     }
     if election_type == UNCLEAN {
         return Err(Failure::new(

@@ -169,7 +169,7 @@ fn missing(
         described.error_message = Some(match error {
             ClassicError::NotClassic => {
                 format!(
-                    "group {group} is no classic group: ask with ConsumerGroupDescribe or ShareGroupDescribe"
+                    "group {group} is not a classic group: use ConsumerGroupDescribe or ShareGroupDescribe"
                 )
             }
             _ => format!("group {group} does not exist"),

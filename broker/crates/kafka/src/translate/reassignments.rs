@@ -143,7 +143,7 @@ fn target_of(
     let Some(&leader) = brokers.first().filter(|_| has_brokers(lane, &brokers)) else {
         let present: Vec<u32> = lane.replicas.iter().map(|replica| replica.broker.0).collect();
         return Err(invalid_assignment(format!(
-            "the partition shares lane {} with others, and that is on the brokers {present:?}: \
+            "the partition shares lane {} with others, and that lane is on the brokers {present:?}: \
              `corelog cluster` moves whole lanes",
             lane.id
         )));
@@ -171,7 +171,7 @@ async fn change_leaders(broker: &Broker, plans: &mut [TopicPlan]) {
             let is_disputed = wishes.get(&lane).is_some_and(|brokers| brokers.len() > 1);
             (changes_leader && is_disputed).then(|| {
                 invalid_assignment(format!(
-                    "the partitions of lane {lane} have one leader, but the request wishes several: \
+                    "the partitions of lane {lane} have one leader, but the request asks for several: \
                      `corelog topic describe` shows the lanes"
                 ))
             })

@@ -228,7 +228,7 @@ fn sorted_assignments(topic: &CreateTopicsRequestCreatableTopic) -> Result<Vec<&
     let mut sorted: Vec<_> = topic.assignments.iter().collect();
     sorted.sort_by_key(|assignment| assignment.partition_index);
     if !sorted.iter().zip(0..).all(|(assignment, index)| assignment.partition_index == index) {
-        return Err(invalid_assignment("assignments must name each partition once, from 0 on"));
+        return Err(invalid_assignment("assignments must name each partition once, starting at 0"));
     }
     Ok(sorted.into_iter().map(|assignment| &assignment.broker_ids[..]).collect())
 }

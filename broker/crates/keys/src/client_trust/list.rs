@@ -41,7 +41,8 @@ impl RevocationList {
     pub(super) fn problem(&self, now: SystemTime) -> Option<String> {
         let due = self.fields.next_update.filter(|due| now > due.to_system_time())?;
         Some(format!(
-            "The list of \"{}\" in `tls.client_crl` is out of date since {due}, and is still used: add a newer one.",
+            "The list of \"{}\" in `tls.client_crl` has been out of date since {due}, and is still used: add a \
+             newer one.",
             self.issuer()
         ))
     }

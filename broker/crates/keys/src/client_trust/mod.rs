@@ -155,7 +155,7 @@ impl Authority {
 
 fn parse_authorities(file: &Content) -> Result<Vec<Authority>, KeyError> {
     let wrong = |error: String| {
-        KeyError::content(&file.path, format!("has a wrong certificate ({error}): replace it"))
+        KeyError::content(&file.path, format!("has an invalid certificate ({error}): replace it"))
     };
     let mut authorities: Vec<Authority> = Vec::new();
     for der in pem_sections::<CertificateDer<'static>>(&file.path, file.bytes(), "certificate")? {

@@ -129,6 +129,6 @@ fn list_past_its_next_update_is_used_and_reported_until_a_newer_one_is_added() {
     let lists = [stale, authority.revocation_list(&[&stolen, &kept])];
     let broker = Broker::open(&[&authority], &lists[..1]);
     assert_eq!(broker.accepts([&stolen, &kept]), [false, true]);
-    broker.assert_problems(&["\"CN=Root\" in `tls.client_crl` is out of date"]);
+    broker.assert_problems(&["\"CN=Root\" in `tls.client_crl` has been out of date"]);
     Broker::open(&[&authority], &lists).assert_problems(&[]);
 }

@@ -33,12 +33,12 @@ fn damaged_key_is_refused_without_quoting_it() {
         (text.replace("secret = \"", "secret = \"AAAA"), "`secret` is damaged"),
         (text.replace("format = 1", "format = 2"), "another version of corelogd has written it"),
         (text.replace("iterations = 4096", "iterations = 1"), "`first_admin` is damaged"),
-        (text.replace(".corelog.", ".. "), "`server_name` is no host name"),
+        (text.replace(".corelog.", ".. "), "`server_name` is not a host name"),
         (text.replace(&private_key(&text), &foreign), "an authority is damaged"),
     ] {
         let path = host.write("damaged.key", &damaged);
         let expected = format!(
-            "{} is no cluster key ({reason}): copy the file that `corelogd init` wrote.",
+            "{} is not a cluster key ({reason}): copy the file that `corelogd init` wrote.",
             path.display()
         );
         assert_eq!(ClusterKey::load(&path).unwrap_err().to_string(), expected);
@@ -86,7 +86,7 @@ fn missing_empty_or_foreign_key_keeps_the_former_one() {
     fs::remove_file(&host.settings.key).unwrap();
     check("Cannot read");
     host.write("cluster.key", "");
-    check("is no cluster key");
+    check("is not a cluster key");
     new_key().save(&host.settings.key).unwrap();
     check("is the key of another cluster");
     key.save(&host.settings.key).unwrap();

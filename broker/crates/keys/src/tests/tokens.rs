@@ -236,7 +236,7 @@ fn unknown_key_fetches_once_a_minute_and_a_failed_fetch_keeps_the_keys() {
 
     *provider.body.lock().unwrap() = "maintenance".into();
     assert_eq!((requests_after(301), login(&keyring, &new)), (3, Ok(())));
-    assert!(keyring.problems()[0].contains("no JSON Web Key Set"), "{:?}", keyring.problems());
+    assert!(keyring.problems()[0].contains("not a JSON Web Key Set"), "{:?}", keyring.problems());
     *provider.body.lock().unwrap() = old.key_set();
     assert_eq!(
         (requests_after(312), login(&keyring, &old), keyring.problems()),

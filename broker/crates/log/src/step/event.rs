@@ -296,7 +296,7 @@ impl LossKind {
             Self::Missing => "is missing",
             Self::Headless => "is empty, or has lost its header",
             Self::Foreign => "belongs to another broker or lane",
-            Self::Outdated => "is an old copy, or has lost its end",
+            Self::Outdated => "is an old copy, or is truncated",
             Self::Uncleaned => "or a later segment is a copy from before its last cleaning",
         }
     }

@@ -89,7 +89,7 @@ impl Replica {
         if is_leading && self.has_complete_follower() {
             tracing::error!(
                 lane = self.lane.0,
-                "the disk is stalled, and that of a follower is not: another replica should lead"
+                "the disk is stalled, but a follower's disk is not: another replica should lead"
             );
             self.step_down("stalled disk");
         }

@@ -24,7 +24,7 @@ const NEVER_MATCHES: Refusal = Refusal::new(
 
 const CPU_QUOTA_NEEDS_UPGRADE: Refusal = Refusal::new(
     ErrorCode::UpgradeRequired,
-    "the quota cpu-percent needs cluster version 4: see `corelog cluster upgrade`",
+    "the cpu-percent quota needs cluster version 4: see `corelog cluster upgrade`",
 );
 
 /// Rejects a request about users or ACL rules in a cluster without a cluster key, regardless of the state of its

@@ -15,12 +15,12 @@ const NO_BUCKET: Refusal =
 
 const NOT_OWNER: Refusal = invalid(
     "the cluster does not write to a bucket now: `corelog bucket status` says why, and `corelog \
-     bucket attach URL` begins that",
+     bucket attach URL` starts the uploads",
 );
 
 const OTHER_URL: Refusal = invalid(
     "the cluster has another bucket. To move it, run `corelog bucket detach`, copy all objects to \
-     the new place, and attach that",
+     the new location, and attach that",
 );
 
 const BAD_SETTINGS: Refusal = invalid(

@@ -17,7 +17,7 @@ const NO_QUORUM: Refusal = Refusal {
 };
 
 const BEHIND: Refusal = Refusal {
-    message: "this broker is out of date: it has not stored the latest metadata, perhaps because its disk hangs",
+    message: "this broker is out of date: it has not stored the latest metadata, perhaps because its disk is hung",
     ..RECOVERING
 };
 

@@ -52,7 +52,7 @@ const NEIGHBOR_OUTSIDE_POOL: Refusal = Refusal::new(
 );
 const FACTOR_ABOVE_REPLICAS: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
-    "the replication factor is above the cluster's number of copies: see `corelog cluster replicas`",
+    "the replication factor is above the cluster's replica count: see `corelog cluster replicas`",
 );
 
 const TOPIC_PENDING: Refusal =
@@ -162,7 +162,7 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
         ));
     }
     if cx.is_view_caught_up() && cx.view.topic(&create.name).is_some() {
-        return Err(Refusal::new(ErrorCode::TopicExists, "a topic of this name exists"));
+        return Err(Refusal::new(ErrorCode::TopicExists, "a topic with this name already exists"));
     }
     let mut configs =
         new_topic_configs(&create)?.with_default_retention(cx.config.log.default_retention_ms());
@@ -279,7 +279,7 @@ fn check_new_values(
                     config,
                     value,
                     reason,
-                    "a client sets a config without effect"
+                    "a client set a config that has no effect"
                 );
             }
             Some(NoEffect::Harmless(_)) | None => {}

@@ -404,7 +404,7 @@ impl ControllerHandler<'_> {
         let command = self.controller.lanes_before(cx.config, change)?;
         match self.propose(cx, Proposer::Unattended, &command) {
             Ok(()) => {
-                tracing::info!("adding lanes, so that new partitions reach further shards");
+                tracing::info!("adding lanes, so that new partitions reach more shards");
                 self.controller.on_lanes_proposed();
                 Some(Progress::Proposed)
             }

@@ -93,7 +93,7 @@ impl Controller {
             && before.state != after.state
         {
             let (state, replicas_lost) = (after.state.name(), after.replicas_lost);
-            tracing::info!(state, replicas_lost, "healing has changed its state");
+            tracing::info!(state, replicas_lost, "healing state changed");
         }
         commands
     }

@@ -86,7 +86,7 @@ impl ControllerHandler<'_> {
                 return Received::Done;
             }
             Some(RejoinStep::Complete) => {
-                tracing::info!(%from, "received the metadata: this broker takes part from now on");
+                tracing::info!(%from, "received the metadata: this broker now participates in the cluster");
                 (self.controller.rejoin, self.controller.first_start) = (None, None);
             }
         }

@@ -35,8 +35,8 @@ const INVALID_SETTINGS: &str = "a topic setting is out of range, the maximum com
 const QUORUM_TOO_SMALL: &str = "min.insync.replicas is above the quorum: a record is acknowledged when a majority of \
     its replicas has it, which is 1 of 1, 2 of 3, or 3 of 5";
 
-const SHARE_USED_UP: &str = "the account has its share of the cluster's topics, partitions or configs: delete some of \
-    its topics, or create further ones from another account";
+const SHARE_USED_UP: &str = "the account has used up its share of the cluster's topics, partitions or configs: \
+    delete some of its topics, or create new ones from another account";
 
 /// Timeout for a forwarded change, in Raft group ticks: 10 s.
 const CHANGE_TICKS_MAX: u32 = 200;
@@ -159,7 +159,7 @@ pub(crate) fn refusal_of_outcome(outcome: Outcome) -> Option<Refusal> {
         | Outcome::CheckPassed
         | Outcome::PreconditionFailed(_) => return None,
         Outcome::AccessRefused(error) => return Some(refusal_of_access_error(error)),
-        Outcome::TopicExists => (ErrorCode::TopicExists, "a topic of this name exists"),
+        Outcome::TopicExists => (ErrorCode::TopicExists, "a topic with this name already exists"),
         Outcome::UnknownTopic => (ErrorCode::UnknownTopic, "unknown topic"),
         Outcome::Invalid => (ErrorCode::InvalidConfig, INVALID_SETTINGS),
         Outcome::FewerPartitions => {
@@ -169,7 +169,7 @@ pub(crate) fn refusal_of_outcome(outcome: Outcome) -> Option<Refusal> {
         Outcome::KeysWouldMove(conflict) => (ErrorCode::KeysWouldMove, reason_of(conflict)),
         Outcome::Protected => (
             ErrorCode::TopicProtected,
-            "the topic is protected against deletion: `corelog topic unprotect` lifts that",
+            "the topic is protected against deletion: `corelog topic unprotect` removes the protection",
         ),
         Outcome::ShareUsedUp => (ErrorCode::LimitReached, SHARE_USED_UP),
         Outcome::LimitReached => {
@@ -186,9 +186,9 @@ fn refusal_of_access_error(error: AccessError) -> Refusal {
             (ErrorCode::InvalidConfig, "a name, a rule or a verifier is invalid")
         }
         AccessError::UnknownUser => {
-            (ErrorCode::UnknownUser, "no user of this name has such a password")
+            (ErrorCode::UnknownUser, "no user with this name has such a password")
         }
-        AccessError::UserExists => (ErrorCode::UserExists, "a user of this name exists"),
+        AccessError::UserExists => (ErrorCode::UserExists, "a user with this name already exists"),
         AccessError::LastAdmin => (
             ErrorCode::LastAdmin,
             "no member of the role admin would be left: give that role to another user first",

@@ -476,7 +476,7 @@ impl Controller {
         let (state, own) = (self.metadata.state(), own_record(config));
         let record = if config.is_clustered() { state.broker(broker)? } else { &own };
         if let Some(command) = self.usage.relieve_full_disk(state, record) {
-            tracing::info!(?command, "moving a replica from a full disk, or for a pool");
+            tracing::info!(?command, "moving a replica off a full disk, or for a pool");
             return Some(command);
         }
         let operation = add_lanes::for_idle_shards(state, record)?;

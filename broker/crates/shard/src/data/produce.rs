@@ -676,7 +676,7 @@ const FOREIGN_PRODUCER: Refusal = Refusal::denied(
 const BATCH_MISSING: Refusal = Refusal::new(ErrorCode::BatchMissing, "the batch has not arrived");
 
 const COMMIT_BACKLOG_FULL: Refusal = Refusal {
-    message: "the commit backlog is full: too many batches wait for a quorum; nothing was appended",
+    message: "the commit backlog is full: too many batches are waiting for a quorum; nothing was appended",
     ..OVERLOADED
 };
 

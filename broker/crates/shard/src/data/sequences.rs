@@ -106,8 +106,8 @@ pub(super) fn refusal(result: DedupResult) -> Refusal {
         ),
         DedupResult::Unknown => refusal(
             ErrorCode::UnknownProducer,
-            "unknown producer id or epoch: a lane remembers at most 100,000 pairs of producer and \
-             partition, for a day, and none after corruption; see the counters `producers_max` \
+            "unknown producer id or epoch: a lane remembers at most 100,000 producer-partition pairs, \
+             for a day, and none after corruption; see the counters `producers_max` \
              and `producers_evicted`",
         ),
         DedupResult::Mismatch => refusal(

@@ -87,7 +87,7 @@ impl Replay {
                         state,
                         partition,
                         offset = self.so_far.end.0,
-                        "a record of the state has an unknown format: upgrade this broker"
+                        "a state record has an unknown format: upgrade this broker"
                     );
                 }
             }
@@ -97,7 +97,7 @@ impl Replay {
                     state,
                     partition,
                     ?offsets,
-                    "records of the state are lost: applications may process records twice"
+                    "state records are lost: applications may process records twice"
                 );
                 (self.so_far.end, self.so_far.has_missing_range) = (offsets.end, true);
             }

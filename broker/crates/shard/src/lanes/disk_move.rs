@@ -47,7 +47,7 @@ impl Lane {
                 lane,
                 from,
                 to,
-                "giving up the files of a failed replica: it starts empty on another disk"
+                "discarding the files of a failed replica: it starts empty on another disk"
             );
             self.log.begin_empty_copy(&mut cx.io(), of.to, record.epoch);
         } else {

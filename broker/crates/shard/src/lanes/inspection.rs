@@ -66,7 +66,8 @@ const RECORD_TOO_LARGE: &str =
 
 const INVALID_DELAY: Refusal = Refusal::new(
     ErrorCode::InvalidBatch,
-    "a header `corelog-delay-ms` or `corelog-not-before-ms` is no integer of milliseconds; nothing was appended",
+    "a header `corelog-delay-ms` or `corelog-not-before-ms` is not a whole number of milliseconds; nothing was \
+     appended",
 );
 const DELAY_BEYOND_RETENTION: Refusal = Refusal::new(
     ErrorCode::InvalidBatch,

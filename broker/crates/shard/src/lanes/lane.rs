@@ -207,7 +207,7 @@ impl Lane {
         let config = self.log.config();
         let consequence = match (self.id == LaneId::METADATA, config.accepts_lost_files) {
             _ if config.replicated => {
-                "this replica counts in no election until it has copied the entries from the others"
+                "this replica does not count in elections until it has copied the entries from the others"
             }
             (true, true) => "the broker needs the metadata of the other brokers",
             (true, false) => {
@@ -215,7 +215,7 @@ impl Lane {
                  known and start with an empty data directory"
             }
             (false, true) => {
-                "going on without its records, as --accept-lost-files says; leave that option out at the next start"
+                "continuing without its records because of --accept-lost-files; omit that option at the next start"
             }
             (false, false) => {
                 "the lane is not served; put the file back, or start once with \

@@ -17,7 +17,7 @@ use crate::Cx;
 /// The evaluation runs every second, unless a shard does not respond.
 const REPLY_AGE_MAX: Nanos = Nanos::from_secs(5);
 const OUTDATED: Refusal = Refusal {
-    message: "the health is unknown: a shard of this broker does not answer",
+    message: "the health is unknown: a shard of this broker is not responding",
     ..RECOVERING
 };
 

@@ -30,7 +30,7 @@ const REQUEST_BYTES: usize = 512;
 
 const TOO_MANY_FORWARDS: Refusal = Refusal::retry_soon(
     ErrorCode::Overloaded,
-    "too many requests of this account wait for other shards: connect to the shard that has the partition",
+    "too many requests of this account are waiting for other shards: connect to the shard that has the partition",
 );
 const REPLY_DROPPED: Refusal = Refusal::retry_soon(
     ErrorCode::OutcomeUnknown,

@@ -297,7 +297,7 @@ impl ShardState {
         tracing::error!(
             lane = self.lanes[lane].id().0,
             ?failure,
-            "log failed: it takes no writes until the broker is restarted"
+            "log failed: it accepts no writes until the broker is restarted"
         );
         let was_recovering = self.lanes[lane].state() == LaneState::Recovering;
         self.lanes[lane].on_failed();

@@ -244,11 +244,12 @@ impl ShardState {
         let by = dialed.0;
         match is_empty {
             true => {
-                tracing::error!(%by, "another broker runs under this number, so this one gives up: give it another number")
+                tracing::error!(%by, "another broker runs under this number, so this one is giving up: give it \
+                    another number")
             }
             false => tracing::error!(
                 %by,
-                "this broker runs on a copy of its data, and gives up: `corelogd recover` makes a \
+                "this broker is running on a copy of its data, and is giving up: `corelogd recover` makes a \
                  new cluster from a backup"
             ),
         }

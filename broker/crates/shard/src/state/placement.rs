@@ -145,7 +145,7 @@ impl ShardState {
         let Some(placement) = record.placement(cx.config.broker).filter(is_as_opened) else {
             tracing::info!(
                 lane = record.id.0,
-                "closing a replica: it has left this broker or disk, or its number of copies changes"
+                "closing a replica: it has left this broker or disk, or its replication factor is changing"
             );
             cx.counters.lanes_parted += 1;
             return self.remove_lane(cx, lane);

@@ -410,7 +410,7 @@ impl ShardState {
                 tracing::warn!(
                     lane = id.0,
                     at = resume.at.0,
-                    "replacing the log by the leader's snapshot: the leader's log starts above the end of this one"
+                    "replacing the log with the leader's snapshot: the leader's log starts above the end of this one"
                 );
                 self.stop_to_reopen(cx, lane, reopen);
             }

@@ -42,7 +42,7 @@ impl ShardState {
             let failure = self.standings.own_bucket_failure(cx.now.monotonic);
             let reason =
                 failure.map_or("no majority agrees with its clock".into(), ToString::to_string);
-            tracing::warn!(reason, "this broker gives its leaderships to the others");
+            tracing::warn!(reason, "this broker is transferring its leaderships to other brokers");
         }
         for shard in cx.other_shards() {
             cx.send_to_shard(shard, ShardMessage::Fitness(fitness.clone()));

@@ -123,7 +123,7 @@ impl ConnectionSlots {
                 "too many connections from {address} ({each}: `network.connections_per_address_max`)"
             ),
             false => format!(
-                "too many connections ({all}: `network.connections_max`, or the limit of open files)"
+                "too many connections ({all}: `network.connections_max`, or the open file limit)"
             ),
         };
         if self.warning.is_due(cx.now.monotonic) {
@@ -165,7 +165,7 @@ impl ConnectionSlots {
         cx.counters.connections_refused += 1;
         self.are_short = true;
         let reason = format!(
-            "too many connections of {} ({}: its share of `network.connections_max`, or of the limit of open files)",
+            "too many connections of {} ({}: its share of `network.connections_max`, or of the open file limit)",
             slot.account(),
             slot.held_by_account()
         );

@@ -29,7 +29,7 @@ use crate::step::work::cost;
 /// Slots of the session table that one step reviews.
 const REVIEWS_PER_STEP: usize = 64;
 
-const HANGING: &str = "its transaction stands still after AddOffsetsToTxn, and librdkafka may hang";
+const HANGING: &str = "its transaction is stalled after AddOffsetsToTxn, and librdkafka may hang";
 
 #[derive(Debug, Default)]
 pub(crate) struct Intake {

@@ -79,7 +79,7 @@ fn topic_commands_create_list_describe_alter_and_delete() {
         host.ok(&["topic", "create", "orders", "--partitions", "3", "--retention", "7d"], "");
     assert_eq!(printed, "created topic orders with 3 partitions, records kept 7 days\n");
     let again = ["topic", "create", "orders", "--if-missing"];
-    assert!(host.ok(&again, "").starts_with("topic orders exists already"));
+    assert!(host.ok(&again, "").starts_with("topic orders already exists"));
     host.ok(&["topic", "create", "another"], "");
     let listed = host.ok(&["topic", "list"], "");
     let rows: Vec<Vec<&str>> = listed.lines().map(|row| row.split_whitespace().collect()).collect();
@@ -323,7 +323,7 @@ fn each_failure_has_an_exit_code_and_advice() {
     let Some(host) = Host::start() else { return };
     host.ok(&["topic", "create", "t"], "");
     let table: [(&[&str], i32, &str); 9] = [
-        (&["topic", "create", "t"], 5, "topic t exists already"),
+        (&["topic", "create", "t"], 5, "topic t already exists"),
         (&["topic", "create", "a/b"], 1, "topic a/b: a topic name has 1 to 249"),
         (&["topic", "create", "u", "--partitions", "0"], 2, "0 is not in 1..=10000"),
         (&["topic", "alter", "t"], 2, "no changes given"),
@@ -398,7 +398,7 @@ fn compacted_topic_needs_keys_and_is_consumed_to_its_end() {
     );
     let refused = host.feed(&["produce", "t"], b"value\n");
     assert!(
-        refused.code == Some(6) && refused.stderr.contains("without a key"),
+        refused.code == Some(6) && refused.stderr.contains("every record needs a key"),
         "{}",
         refused.stderr
     );

@@ -37,7 +37,7 @@ pub fn export(
     let inspection = Inspection::read(directories)?;
     let topic = inspection.metadata.topic(name).ok_or_else(|| {
         ConfigError(format!(
-            "These directories know no topic {name}: name all of one broker, and \
+            "These directories contain no topic {name}: name all directories of one broker, and \
             see `corelogd inspect` for its topics."
         ))
     })?;

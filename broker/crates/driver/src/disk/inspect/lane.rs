@@ -312,11 +312,11 @@ impl Lane {
             Condition::Torn(position)
         } else if is_whole {
             Condition::Damaged(format!(
-                "the entries from LSN {lsn} on are missing: this file or the next is an old copy, or has lost its end"
+                "the entries from LSN {lsn} on are missing: this file or the next is an old copy, or is truncated"
             ))
         } else {
             Condition::Damaged(format!(
-                "the commit at byte {position}, LSN {lsn}, is corrupt or missing"
+                "the write group at byte {position}, LSN {lsn}, is corrupt or missing"
             ))
         }
     }

@@ -44,7 +44,7 @@ pub(crate) fn check_no_restore_point(paths: &[PathBuf]) -> Result<(), StartError
     Err(ConfigError(format!(
         "The bucket {} may have the records that --accept-lost-files gives up. `corelogd recover DIRECTORY... \
          --dry-run` compares stopped brokers with it, and `corelogd restore` brings its records back. \
-         To give them up nevertheless, add --ignore-bucket.",
+         To give them up anyway, add --ignore-bucket.",
         record.url
     )).into())
 }

@@ -117,7 +117,7 @@ impl LocalLane {
 
     fn failed(&self, error: &OfflineError) -> StartError {
         let advice = match error {
-            OfflineError::Unwritable => "Make room or mend the disk, and run this again.",
+            OfflineError::Unwritable => "Free some space or repair the disk, and run this again.",
             OfflineError::LostFile | OfflineError::Unreadable => {
                 "Put the files back and run this again, or give them up with --accept-lost-files."
             }

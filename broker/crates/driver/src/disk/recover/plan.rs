@@ -46,12 +46,12 @@ impl Plan {
             let (first, second) = (one.number, next.number);
             if one.cluster != next.cluster {
                 return Err(ConfigError(format!(
-                    "Brokers {first} and {second} are of different clusters: name the survivors of one."
+                    "Brokers {first} and {second} belong to different clusters: name the survivors of only one."
                 )));
             }
             if one.incarnation == next.incarnation {
                 return Err(ConfigError(format!(
-                    "Two surveys are of broker {first}: name only the newer one."
+                    "Two surveys describe broker {first}: name only the newer one."
                 )));
             }
         }
@@ -110,7 +110,7 @@ impl Plan {
         for &(lane, cut) in &point.cuts {
             let choice = self.choices.iter().find(|choice| choice.lane == lane);
             let flaw = match choice.and_then(|choice| choice.copy) {
-                None => "is on no survivor",
+                None => "is not on any survivor",
                 Some(copy) if copy.position < cut || copy.position.end < cut.end => {
                     "is older than the point"
                 }
@@ -148,7 +148,7 @@ impl Plan {
             let lanes = if lanes.is_empty() { "none".into() } else { lanes.join(", ") };
             writeln!(f, "Broker {} becomes broker {number}. Its lanes: {lanes}.", survey.number)?;
         }
-        writeln!(f, "Each lane keeps its newest intact copy. The brokers delete the other ones.")
+        writeln!(f, "Each lane keeps its newest intact replica. The brokers delete the others.")
     }
 
     /// Writes a line for each lane that is missing, damaged or incomplete. Returns whether every lane is intact.
@@ -163,21 +163,21 @@ impl Plan {
                 is_whole = false;
                 writeln!(
                     f,
-                    "Lane {lane} has newer records on broker {number}, whose copy is damaged or \
-                     incomplete. They are given up, so first save them with `corelogd inspect \
+                    "Lane {lane} has newer records on broker {number}, whose replica is damaged or \
+                     incomplete. These records will be discarded, so first save them with `corelogd inspect \
                      --export`: {}.",
                     self.partitions_in(*lane)
                 )?;
             }
 
             let flaw = match copy {
-                None => "is on no survivor. It starts empty",
+                None => "is not on any survivor. It starts empty",
                 Some(copy) if copy.is_damaged => {
                     "has damaged files, which `corelogd inspect` names. The recovery may need \
                      --accept-lost-files"
                 }
                 Some(copy) if !copy.is_complete => {
-                    "was being copied or had left, and may lack its newer records"
+                    "was being copied or had been removed, and may lack its newer records"
                 }
                 Some(_) => continue,
             };
@@ -214,7 +214,7 @@ impl fmt::Display for Plan {
             true => writeln!(f, "No lane is missing, and no file is damaged.")?,
             false => writeln!(
                 f,
-                "Groups whose offsets were in such a lane go back, and transactions lose their records in it."
+                "Groups whose offsets were in such a lane are rewound, and transactions lose their records in it."
             )?,
         }
         if self.metadata.next_partition() > self.known_partition_end {
@@ -228,7 +228,7 @@ impl fmt::Display for Plan {
         write!(
             f,
             "Unknown: whether the old cluster acknowledged records, commits or changes of topics \
-             and users that no survivor had got yet.\nThose are lost. \
+             and users that no survivor had received yet.\nThose are lost. \
              Records that were never acknowledged may appear."
         )
     }
@@ -281,7 +281,7 @@ mod tests {
 
         assert_eq!(leaders(&plan), [2, 1, 2, 1]);
         assert_eq!(plan.metadata().version(), fifth.metadata.version());
-        assert!(plan.to_string().contains("Lane 4 is on no survivor"), "{plan}");
+        assert!(plan.to_string().contains("Lane 4 is not on any survivor"), "{plan}");
         assert_eq!(State::from_image(&plan.metadata().image()).as_ref(), Ok(plan.metadata()));
 
         let other_host = Plan::new(vec![second, fifth]).unwrap();

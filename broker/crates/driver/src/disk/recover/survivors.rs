@@ -233,7 +233,7 @@ impl fmt::Display for Survivors {
             let (broker, version) = (survey.number, survey.metadata.version());
             writeln!(
                 f,
-                "The copy of broker {broker} has version {version} of the metadata, and:\n"
+                "The replica on broker {broker} has version {version} of the metadata, and:\n"
             )?;
             inspection.write_topics(f)?;
             writeln!(f)?;

@@ -201,7 +201,7 @@ impl Gate {
 /// Waits for work and runs one job. Returns false if the gate must exit.
 fn take_turn(inbox: &Inbox, jobs: &mut Jobs) -> bool {
     if let Err(error) = jobs.wait() {
-        tracing::error!(%error, "the gate cannot wait for its sockets");
+        tracing::error!(%error, "the TLS gate cannot wait for its sockets");
         std::thread::sleep(SHORTAGE_PAUSE);
     }
     let goes_on = take_messages(inbox, jobs);

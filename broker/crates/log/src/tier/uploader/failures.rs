@@ -77,7 +77,7 @@ impl Failures {
         if self.last.is_none() {
             tracing::warn!(
                 lane = lane.0,
-                "an upload to the bucket has failed, and is repeated: {error}"
+                "an upload to the bucket failed and will be retried: {error}"
             );
         }
         if let UploadFailure::Unreadable(lsn) = error {
@@ -105,7 +105,7 @@ impl Failures {
 
     pub fn on_success(&mut self, lane: LaneId) {
         if self.last.take().is_some() {
-            tracing::info!(lane = lane.0, "uploads to the bucket work again");
+            tracing::info!(lane = lane.0, "uploads to the bucket are working again");
         }
         self.count = 0;
         self.has_met_defect = false;

@@ -342,7 +342,7 @@ fn recording(run: &Run<'_, '_>, result: InspectionResult) -> Stage {
         }
         (condition, false) if let Some(defects) = condition.defects() => {
             tracing::warn!(
-                "no record leaves the disks until the bucket is repaired: {}",
+                "no records are evicted from disk until the bucket is repaired: {}",
                 defects.finding
             );
         }
@@ -416,7 +416,7 @@ fn on_failed(retry: &mut Retry, now: Monotonic, error: &BucketError, points: &mu
         points.doubt_claim();
     }
     if retry.failure().is_none() {
-        tracing::warn!("an inspection of the bucket has failed, and is repeated: {error}");
+        tracing::warn!("an inspection of the bucket failed and will be retried: {error}");
     }
     retry.on_failed(now, BACKOFF, error.to_string());
 }

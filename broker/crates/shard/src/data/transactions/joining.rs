@@ -34,7 +34,7 @@ const WRITE_BYTES: usize = 512;
 
 const NOT_JOINED: Refusal = Refusal::retry_soon(
     ErrorCode::TransactionBusy,
-    "the lane could not take the write in time: its log is busy, the coordinator does not answer, \
+    "the lane could not accept the write in time: its log is busy, the coordinator is not responding, \
      or the producer's previous transaction has not ended",
 );
 

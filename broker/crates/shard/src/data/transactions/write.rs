@@ -33,7 +33,7 @@ use crate::{Cx, LaneIndex};
 
 const NOT_ONE_LANE: Refusal = Refusal::new(
     ErrorCode::NotOneLane,
-    "the parts of the write lie in different lanes: use a transactional id, or create the topics \
+    "the parts of the write are in different lanes: use a transactional id, or create the topics \
      with the config `beside`",
 );
 const FOREIGN_BATCH: Refusal = Refusal::new(
@@ -46,7 +46,7 @@ const LEASE_ENDED: Refusal = Refusal::new(
 );
 const ABORTED: Refusal = Refusal::new(
     ErrorCode::TransactionAborted,
-    "the lane has aborted the write: nothing of it takes effect",
+    "the lane has aborted the write: none of it takes effect",
 );
 const SUPERSEDED: Refusal = Refusal::new(
     ErrorCode::InvalidTransactionState,
@@ -54,7 +54,7 @@ const SUPERSEDED: Refusal = Refusal::new(
 );
 const FORGOTTEN: Refusal = Refusal::new(
     ErrorCode::DuplicateForgotten,
-    "the lane no longer knows whether an earlier copy of the write was committed",
+    "the lane no longer knows whether an earlier attempt of the write was committed",
 );
 
 #[derive(Debug)]

@@ -64,8 +64,8 @@ const NO_PARTITION_YET: &str = "the controller adds no partition to the dead-let
 
 const DISK_FULL: &str = "the disk is full, and dead letters are new records: free disk space";
 
-const FORBIDDEN: &str = "the user that has configured the queue in this partition may not read its topic, or write or \
-     create the dead-letter topic: alter the queue as a user that may";
+const FORBIDDEN: &str = "the user that configured the queue in this partition may not read its topic, or write or \
+     create the dead-letter topic: alter the queue as a user with these rights";
 
 /// Checks that a topic can accept the dead letters of all partitions of `partition`'s topic.
 pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Result<(), Refusal> {
@@ -125,7 +125,7 @@ impl Stall {
                 topic,
                 queue = queue.name(),
                 dead_letter_topic = queue.settings().dead_letter_topic,
-                "rejected jobs wait for their dead letters: {cause}"
+                "rejected jobs are waiting to be dead-lettered: {cause}"
             );
         }
     }

@@ -555,7 +555,7 @@ impl PartitionQueuesHandler<'_> {
             partition = topic.and_then(|topic| topic.index_of(context.partition)),
             queue = &**name,
             ?offsets,
-            "a queue skips unreadable records"
+            "a queue is skipping unreadable records"
         );
         cx.counters.queue_losses += 1;
         queue.on_unreadable(context, offsets);

@@ -23,20 +23,20 @@ use crate::Cx;
 use crate::hosted::connection_of;
 
 const UNKNOWN_QUEUE: Refusal =
-    Refusal::new(ErrorCode::UnknownQueue, "the partition has no queue of this name");
+    Refusal::new(ErrorCode::UnknownQueue, "the partition has no queue with this name");
 const TOO_MANY: Refusal = Refusal::new(
     ErrorCode::LimitReached,
     "a topic has at most 64 queues, and one account at most 42 of them: remove some with `corelog queue delete`",
 );
 const OWN_TOPIC: Refusal =
-    Refusal::new(ErrorCode::InvalidConfig, "a queue's own topic cannot take its dead letters");
+    Refusal::new(ErrorCode::InvalidConfig, "a queue's own topic cannot be its dead-letter topic");
 const HIDDEN_TARGET: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the queue's dead-letter topic is hidden from this user: name one that it may write",
 );
 const ORDER_DENIED: Refusal = Refusal::denied(
     ResourceKind::Topic,
-    "order by key keeps the topic from getting partitions, and so needs Alter on the topic: \
+    "order by key prevents adding partitions to the topic, and so needs Alter on the topic: \
      let an admin create the queue, or grant that right",
 );
 const DELAY_BEYOND_RETENTION: Refusal = Refusal::new(
@@ -51,7 +51,7 @@ const NOTHING_TO_REPLAY: Refusal = Refusal::new(
 const BACKLOG_SKIPPED: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the topic has the policy queue, so its only queue would delete the jobs that it skips: start \
-     at the beginning, and purge the queue if they may go",
+     at the beginning, and purge the queue if they are not needed",
 );
 const OVERRIDDEN: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,

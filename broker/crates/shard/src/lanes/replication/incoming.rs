@@ -124,7 +124,7 @@ impl Lane {
                         lane = self.id.0,
                         from = from.0,
                         ?error,
-                        "rejected entries of the leader"
+                        "rejected entries from the leader"
                     );
                     break;
                 }
@@ -253,7 +253,7 @@ impl Lane {
                 tracing::warn!(
                     lane = self.id.0,
                     from = from.0,
-                    "rejected the leader's snapshot: it is damaged, or of another lane or epoch"
+                    "rejected the leader's snapshot: it is damaged, or belongs to another lane or epoch"
                 );
                 false
             }

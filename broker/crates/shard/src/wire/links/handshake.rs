@@ -223,8 +223,8 @@ impl Links {
         if !can_share && self.refusals.insert(format!("metadata of {broker}")) {
             tracing::error!(
                 %broker,
-                "the other broker is in another cluster of the same `cluster.id`, and the two \
-                 take no part with each other: start the one that has nothing yet with an empty \
+                "the other broker is in a different cluster with the same `cluster.id`, so the two \
+                 ignore each other: start the one that has no data yet with an empty \
                  data directory"
             );
         }
@@ -274,8 +274,8 @@ pub(super) fn refuse_version(
 ) {
     cx.counters.peer_hellos_refused += 1;
     let reason = format!(
-        "broker {} has version {} of the protocol between brokers, and broker {} (corelogd {}) has version \
-             {PEER_VERSION}: upgrade all brokers by one release at a time",
+        "broker {} has version {} of the inter-broker protocol, and broker {} (corelogd {}) has version \
+             {PEER_VERSION}: upgrade all brokers one release at a time",
         hello.from.broker,
         hello.version,
         cx.config.broker,

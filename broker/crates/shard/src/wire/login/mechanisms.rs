@@ -162,7 +162,7 @@ impl Failure {
             ),
             Self::NamingNotInForce => Refusal::retry_soon(
                 ErrorCode::Recovering,
-                "the broker's `tls.principal` is not in force yet: `corelog cluster status` says why",
+                "the broker's `tls.principal` is not in effect yet: `corelog cluster status` says why",
             ),
             Self::MetadataLost => Refusal::retry_soon(
                 ErrorCode::Recovering,
@@ -176,7 +176,7 @@ impl Failure {
                 retry_after_ms: 1_000,
                 ..Refusal::new(
                     ErrorCode::QuotaExceeded,
-                    "the user has used up its quota of connections on this broker",
+                    "the user has used up its connection quota on this broker",
                 )
             },
             Self::TooManyFailures => Refusal::retry_soon(

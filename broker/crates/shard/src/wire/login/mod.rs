@@ -385,7 +385,8 @@ impl LoginHandler<'_> {
         if let Some(Stage::VerifyingPassword { user, .. }) = stage {
             let exists = cx.view.access().credentials(user).is_some();
             let user = Principal::user(user).ok().filter(|_| exists);
-            let failure = Failure::Wrong { reason: "left before the verdict".into(), user };
+            let failure =
+                Failure::Wrong { reason: "disconnected before the login finished".into(), user };
             self.logins.record_failure(cx, session.actor(), &failure);
         }
         if let Some(at) = session.login.expires_at {

@@ -204,7 +204,7 @@ impl Quotas {
             cx.counters.quota_connections_refused += 1;
             if self.warning.is_due(cx.now.monotonic) {
                 let principal = principal.as_str();
-                tracing::info!(?principal, "refusing a login: the quota of connections is used up");
+                tracing::info!(?principal, "refusing a login: the connection quota is used up");
             }
             return false;
         }
@@ -374,7 +374,7 @@ impl Metering<'_> {
         if self.quotas.warning.is_due(now) {
             let entity = balance.entity(rate).map(ToString::to_string).unwrap_or_default();
             let quota = rate.kind().name();
-            tracing::info!(?entity, quota, "slowing down a client: it exceeds its quota");
+            tracing::info!(?entity, quota, "throttling a client: it exceeds its quota");
         }
         if paid_at <= meter.pause_deadline(now, request) {
             self.quotas.pause(cx, *conn, meter, paid_at);
@@ -455,12 +455,12 @@ fn advised_wait_ms(now: Monotonic, paid_at: Monotonic) -> u32 {
 
 fn refusal_of(rate: Rate) -> Refusal {
     let message = match rate {
-        Rate::BytesIn => "the client exceeds its quota bytes-in on this broker",
-        Rate::BytesOut | Rate::BytesRead => "the client exceeds its quota bytes-out on this broker",
-        Rate::Requests => "the client exceeds its quota requests on this broker",
-        Rate::Work => "the client exceeds its quota cpu-percent on this broker",
+        Rate::BytesIn => "the client exceeds its bytes-in quota on this broker",
+        Rate::BytesOut | Rate::BytesRead => "the client exceeds its bytes-out quota on this broker",
+        Rate::Requests => "the client exceeds its requests quota on this broker",
+        Rate::Work => "the client exceeds its cpu-percent quota on this broker",
         Rate::ProducerIds => {
-            "the client exceeds its quota producer-ids on this broker: reuse producers"
+            "the client exceeds its producer-ids quota on this broker: reuse producers"
         }
     };
     Refusal::new(ErrorCode::QuotaExceeded, message)
