@@ -12,14 +12,15 @@ use corelog_driver::{StartError, cluster_of};
 
 use crate::init::{CONFIG_FILE, KEY_FILE, listen_for, with_port, with_settings, write_public};
 
-/// The brokers to add, and the one that they join.
+/// The brokers to add, and the existing broker that they join.
 #[derive(Debug)]
 pub struct Request<'a> {
-    /// Configuration file of a broker that has run before. It is created if it does not exist.
+    /// Configuration file of a broker that has run before. The file is created if it does not exist.
     pub config: &'a Path,
-    /// That broker's data directories, if the configuration does not name them.
+    /// The existing broker's data directories, if its configuration does not name them.
     pub data: &'a [PathBuf],
-    /// Where the other brokers reach the existing broker. Needed only while it is not part of a cluster.
+    /// The address at which the other brokers reach the existing broker. Needed only while that broker is not part of a
+    /// cluster.
     pub address: Option<&'a str>,
     /// Each new broker as `HOST` or `HOST:PORT`, optionally prefixed with `NUMBER@`.
     pub hosts: &'a [String],
@@ -32,7 +33,7 @@ pub struct Request<'a> {
 pub struct NewBroker {
     pub number: u32,
     pub address: String,
-    /// Contains its configuration, and the cluster key if there is one.
+    /// The folder with the new broker's configuration, and with the cluster key if there is one.
     pub folder: PathBuf,
     config_text: String,
 }
@@ -185,7 +186,7 @@ fn with_first_broker(text: &str, config: &Config, address: &str) -> Result<Strin
     Ok(with_settings(&text, "cluster", &[("id", quoted(id)), ("broker", Some("1".into()))]))
 }
 
-/// The id and address of a new broker. If no id is given, it gets the next one.
+/// The id and address of a new broker. If no id is given, the broker gets the next id.
 fn numbered(host: &str, brokers: &[(u32, String)]) -> Result<(u32, String), ConfigError> {
     let next = brokers.iter().map(|(number, _)| number.saturating_add(1)).max().unwrap_or(1);
     let (number, address) = match host.split_once('@').map(|(number, rest)| (number.parse(), rest))
@@ -207,7 +208,7 @@ fn joining_text(text: &str, config: &Config, number: u32, address: &str, folder:
     let listen = listen_for(address);
     let mut text = with_settings(text, "", &[("listen", quoted(listen)), ("listeners", None)]);
     if listen.ip().is_loopback() {
-        // The brokers share this host.
+        // The new broker runs on this host too, so it needs its own data directory.
         text = with_settings(&text, "", &[("data", quoted_list([folder.join("data").display()]))]);
     }
     let own = [

@@ -30,7 +30,7 @@ const STOP_TIME_MAX: Duration = Duration::from_secs(1);
 const STOP_INTERVAL: Duration = Duration::from_millis(2);
 const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 
-/// Dropping it stops the thread, and writes the remaining lines to the broker's log only.
+/// The audit log writer. Dropping it stops the thread, and writes the remaining lines only to the broker's log.
 #[derive(Debug)]
 pub struct AuditWriter {
     broker: BrokerId,
@@ -81,7 +81,8 @@ impl Drop for AuditWriter {
 }
 
 fn run(mut store: Store, finish_requests: &Receiver<Sender<()>>) {
-    // If the key was changed while the broker was stopped, this shows up as a different fingerprint at startup.
+    // If the key was changed while the broker was stopped, this audit line reveals the change through a different
+    // fingerprint.
     let mut audited_key_version = store.audit_key("load cluster key");
 
     let mut window_start = Instant::now();
@@ -131,7 +132,8 @@ struct Store {
     log: Arc<AuditLog>,
     waiting: LineQueue,
     in_flight: Vec<(AuditLine, Delivery)>,
-    /// `None` until the first line, after a failure, and after a change of the cluster key.
+    /// The client that writes to the topic. `None` until the first line, after a failure, and after a change of the
+    /// cluster key.
     client: Option<Client>,
     /// The version of the cluster key at the last check. The client's certificate is at least as new.
     key_version: u64,
@@ -170,8 +172,8 @@ impl Store {
                 self.pause(&error);
             }
         }
-        // Replace the client whenever the key changes. After two rotation steps, its certificate would no longer be
-        // accepted.
+        // Replace the client whenever the key changes. After two rotation steps, the old client's certificate would no
+        // longer be accepted.
         let key_version = self.keyring.key_version();
         if std::mem::replace(&mut self.key_version, key_version) != key_version {
             self.close_client();
@@ -208,8 +210,8 @@ impl Store {
         client.producer().try_send(&record).map_err(io::Error::other)
     }
 
-    /// The client's failures need not be reported, because the affected lines are in the broker's log and are resent if
-    /// there is time.
+    /// Closes the client. Its failures need not be reported, because the affected lines are in the broker's log and are
+    /// resent if there is time.
     fn close_client(&mut self) {
         _ = self.client.take().map(Client::close);
     }

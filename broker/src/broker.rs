@@ -15,10 +15,10 @@ use crate::audit::AuditWriter;
 /// A broker in this process. Dropping it aborts the broker. Its address and counters come from its [`Driver`].
 #[derive(Debug)]
 pub struct Broker {
-    // Dropped first, so that no console request reaches a shard that is shutting down.
+    // This field is dropped first, so that no console request reaches a shard that is shutting down.
     admin_port: Option<AdminPort>,
     driver: Driver,
-    // Dropped last, because the shards report events until they exit.
+    // This field is dropped last, because the shards report events until they exit.
     audit_writer: Option<AuditWriter>,
 }
 
@@ -42,7 +42,7 @@ impl Broker {
         let pin = HousekeepingPin::enter(&housekeeping_cores)?;
         let admin_port =
             AdminPort::open(&config, prepared.address(), Arc::clone(&monitor), prepared.keyring())?;
-        // The driver must see all cores of the process.
+        // Unpin this thread, because the driver must see all cores of the process.
         drop(pin);
 
         let audit = Arc::clone(monitor.audit());

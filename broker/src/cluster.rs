@@ -112,7 +112,7 @@ impl LocalCluster {
 
         let named = |(number, address): (usize, &SocketAddr)| format!("{number}@{address}");
         let brokers: Vec<String> = (1..).zip(&addresses).map(named).collect();
-        // Left to itself, each broker would assume that it has the whole host or cgroup.
+        // Size the brokers together, because each broker would otherwise assume that it has the whole host or cgroup.
         let (sizing, _) = corelog_driver::check_sizing(&settings, count)?;
         let kafka_ports = usize::from(settings.kafka.nodes.node_count(sizing.cores.len() as u16));
         let kafka = settings.kafka.clone();
@@ -129,7 +129,7 @@ impl LocalCluster {
             let mut config = settings.clone();
             config.memory.shard_bytes = sizing.shard_bytes;
             if config.cores.is_empty() {
-                // Otherwise the first shards of all brokers would share one core.
+                // List the cores explicitly, or the first shards of all brokers would share one core.
                 config.cores = corelog_tuning::allowed_cores();
                 let cores = config.cores.len().max(1);
                 config.cores.rotate_left((number as usize - 1) % cores);
@@ -182,7 +182,7 @@ impl LocalCluster {
         }
 
         let number = at as u32 + 1;
-        // The first broker starts at the first core.
+        // Rotate the core list by the broker's index, so that each broker's shards start at a different core.
         let cores = config.cores.len().max(1);
         config.cores.rotate_left(at % cores);
         let folder = first.data.first().and_then(|first| first.parent()).map(Path::to_owned);

@@ -39,7 +39,7 @@ pub fn new_cluster(hosts: &[String], folder: &Path, profile: &Path) -> Result<Co
 }
 
 /// Secures the cluster that the configuration `file` describes: writes a key next to the file, adds the key's path to
-/// it, and writes the first admin's `profile`.
+/// the file, and writes the first admin's `profile`.
 ///
 /// # Errors
 /// If the configuration is invalid or already has a key, or a file cannot be written.
@@ -74,7 +74,8 @@ pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
     Ok(replace_file(file, secured.as_bytes())?)
 }
 
-/// Performs the next key rotation step on the key in `file`. Writes the trusted CAs next to it, and into `profiles`.
+/// Performs the next key rotation step on the key in `file`. Writes the trusted CAs next to the key, and into
+/// `profiles`.
 ///
 /// # Errors
 /// If a file cannot be read or written, or a profile is for another cluster. The key is unchanged in that case.
@@ -97,7 +98,8 @@ pub fn update_profiles(file: &Path, profiles: &[PathBuf]) -> Result<(), StartErr
     write_authorities(&ClusterKey::load(file)?, profiles)
 }
 
-/// Reads all profiles first, so that none is changed if one of them is wrong.
+/// Writes the trusted CAs into the profiles. Reads all profiles first, so that no profile is changed if any of them is
+/// wrong.
 fn write_authorities(key: &ClusterKey, profiles: &[PathBuf]) -> Result<(), StartError> {
     let updated: Vec<Profile> =
         profiles.iter().map(|path| with_authorities(path, key)).collect::<Result<_, _>>()?;
@@ -113,7 +115,7 @@ pub(crate) fn create_key(folder: &Path, profile: &Path, config: &Config) -> Resu
     let login = Login::password(FIRST_ADMIN, password);
     let failed = |error| StartError::Directory { path: folder.to_owned(), action: "make", error };
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed)?;
-    // Only the profile contains the password, so the key must never exist without it.
+    // Only the profile contains the password, so the key must never exist without the profile.
     save_profile(
         profile,
         &Profile::default()

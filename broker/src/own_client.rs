@@ -6,7 +6,8 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use corelog::{Builder, Client, ClientCertificate, Login, Profile, Tls};
 use corelog_driver::keys::{KeyHolder, Keyring};
 
-/// Issues a fresh certificate for each client, so that a new client never has one that predates a key rotation.
+/// Returns a client builder. Issues a fresh certificate for each client, so that a new client never has a certificate
+/// that predates a key rotation.
 pub fn builder(keyring: &Keyring, holder: KeyHolder, login: Option<Login>) -> io::Result<Builder> {
     let identity = keyring.issue(holder).map_err(io::Error::other)?;
     let certificate = ClientCertificate {

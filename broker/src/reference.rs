@@ -60,7 +60,8 @@ fn reference_of_topic_configs_is_current() {
     assert_part("topic-configs.md", "without effect", &text);
 }
 
-/// Describes how a cluster with tiered storage treats a non-default value. Returns `None` if it honors the value.
+/// Describes how a cluster with tiered storage treats a non-default value. Returns `None` if the cluster honors the
+/// value.
 fn treatment(key: ConfigKey) -> Option<String> {
     // "true" serves as an arbitrary non-default value. `NoEffect` does not parse values, and none of its configs
     // defaults to "true".

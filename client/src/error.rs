@@ -47,15 +47,15 @@ pub enum Error {
     /// No topic has this name.
     #[error("topic {0:?} does not exist")]
     UnknownTopic(Arc<str>),
-    /// The topic has fewer partitions.
+    /// The topic has no partition with this number.
     #[error("topic {topic:?} has no partition {partition}")]
     UnknownPartition { topic: Arc<str>, partition: u32 },
     /// The group member does not own this partition, or no longer owns it.
     #[error("partition {partition} of topic {topic:?} is not assigned to this member")]
     NotAssigned { topic: Arc<str>, partition: u32 },
     /// A record from a group was dropped before it was [done](crate::group::Received::done). The partition is not
-    /// committed beyond it, so the next owner gets it again.
-    /// [`rewind_to_committed`](crate::group::Membership::rewind_to_committed) returns it to this member.
+    /// committed beyond it, so the next owner gets the record again.
+    /// [`rewind_to_committed`](crate::group::Membership::rewind_to_committed) returns the record to this member.
     #[error(
         "offset {offset} in partition {partition} of topic {topic:?} was dropped without `done()`, so commits stop there: \
          call `done()` on each finished record; rewind or restart to get this one again"
@@ -104,7 +104,8 @@ pub enum Error {
     /// address does not speak TLS. A broker that failed the verification has not received any credentials or records.
     #[error("TLS with {address} failed: {cause}")]
     Tls { address: SocketAddr, cause: Box<str> },
-    /// The client has abandoned its login: it has no usable token, or the broker has not proved that it knows the user.
+    /// The client has abandoned its login, because it has no usable token, or because the broker has not proved that it
+    /// knows the user.
     #[error("cannot log in at {address}: {cause}")]
     Login { address: SocketAddr, cause: Box<str> },
     /// The broker replied with an error. The codes `AuthFailed` and `AuthRequired` mean that it refused the login.
@@ -117,7 +118,8 @@ pub enum Error {
     /// have been executed.
     #[error("{0}")]
     NoPlan(NoPlan),
-    /// The operation has begun but did not finish in time. `lanes` lists the unfinished lanes. It may still finish.
+    /// The operation has begun but did not finish in time. `lanes` lists the unfinished lanes. The operation may still
+    /// finish.
     #[error("the operation has begun, but did not finish in time{}", unfinished_lanes(.lanes))]
     Unfinished { lanes: Vec<LaneId> },
     /// The broker violated the protocol. The connection was closed.
@@ -148,7 +150,7 @@ pub enum Error {
     /// continue at `end`.
     #[error("the batch with offsets {first}..{end} cannot be decompressed: {fault}")]
     Unpack { first: Offset, end: Offset, fault: PackFault },
-    /// A fetched entry repeats offsets that were read before. Gaps in the offsets are not an error, because compaction
+    /// A fetched entry repeats offsets that were read before. Holes in the offsets are not an error, because compaction
     /// leaves them.
     #[error("the fetched data repeats offsets: expected offset {expected}, found {found}")]
     NotDense { expected: Offset, found: Offset },
@@ -157,7 +159,7 @@ pub enum Error {
     #[error("a callback or log subscriber cannot wait for its own client: wait on another thread")]
     WouldDeadlock,
     /// Records have failed, and the application has not received their results. Only `flush` and `close` return this.
-    /// It is not [definite](Self::is_definite), since the other records are stored.
+    /// The error is not [definite](Self::is_definite), since the other records are stored.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     RecordsFailed(Vec<FailedRecords>),
     /// The client is closed.
@@ -192,7 +194,7 @@ pub struct Refusal {
     pub retry_after_ms: u32,
     /// The broker's human-readable explanation. Its wording may change.
     pub message: Box<str>,
-    /// With `AccessDenied`, the permission that the call lacks, if known.
+    /// The permission that the call lacks, if known. Set only if the code is `AccessDenied`.
     pub denial: Option<Box<Denial>>,
 }
 
@@ -254,8 +256,8 @@ impl Error {
 
     /// Whether a request that the client has built, and that is safe to retry, may succeed later.
     pub(crate) fn is_temporary(&self) -> bool {
-        // The client builds only valid requests, so a malformed one was damaged in transit. A removed broker's lanes
-        // have other leaders.
+        // Two refusals are temporary here. The client builds only valid requests, so a malformed request was damaged in
+        // transit. And if the broker was removed, other brokers now lead its lanes.
         let passing = [ErrorCode::Malformed, ErrorCode::BrokerRemoved];
         let will_pass = matches!(self, Self::Refused(refusal) if passing.contains(&refusal.code));
         self.may_retry() || !self.is_definite() || will_pass

@@ -5,7 +5,7 @@
 //! # How it works
 //!
 //! All decisions are made in the engine: partitioning, batching, retries, and which broker replies to trust. It is a
-//! plain state machine without sockets or a clock. The driver in `thread/` gives it both. A thread that sends a record
+//! plain state machine without sockets or a clock. The driver in `thread/` provides both. A thread that sends a record
 //! steps the engine and writes to the socket itself. An IO thread reads, keeps the timers and completes deliveries. On
 //! Linux, a thread that blocks waiting for a reply does the reading itself while it waits, which saves a wake-up.
 //! Delivery callbacks keep all reads on the IO thread. A [`PolledProducer`] drives the same engine without any thread.
@@ -21,7 +21,7 @@ pub mod access;
 pub mod bucket;
 mod clock;
 pub mod cluster;
-// For Corelog's simulator and tools. It may change in any release.
+// The engine is public only for Corelog's simulator and tools, and may change in any release.
 #[doc(hidden)]
 pub mod engine;
 mod error;

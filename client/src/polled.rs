@@ -58,7 +58,7 @@ struct Driven {
     effects: Effects<u64>,
     sockets: Sockets,
     clock: Clock,
-    /// `Delivered` and `Failed`, until the next poll.
+    /// The `Delivered` and `Failed` effects, which are kept until the next poll.
     results: VecDeque<Effect<u64>>,
 }
 
@@ -93,7 +93,8 @@ impl PolledProducer {
     }
 
     /// Resolves the host names among the bootstrap addresses again. This blocks, so the producer never does it
-    /// automatically. It is needed only if all brokers have moved, because they tell the producer about each other.
+    /// automatically. It is needed only if all brokers have moved, because any reachable broker tells the producer the
+    /// addresses of the others.
     ///
     /// # Errors
     /// `NotFound` if there are names and none can be resolved. The names then keep their previous addresses.
@@ -113,7 +114,7 @@ impl PolledProducer {
         Ok(())
     }
 
-    /// Accepts a record, and writes it to its socket unless it has to wait for earlier ones. Never blocks.
+    /// Accepts a record, and writes it to the socket unless it has to wait for earlier records. Never blocks.
     ///
     /// # Errors
     /// If the record was not accepted, in which case no result follows. After [`Error::Full`], poll and try again.
@@ -188,7 +189,8 @@ impl PolledProducer {
         self.finish(self.close_timeout, &mut on_result);
     }
 
-    /// Blocks until each record has its result, for at most `timeout`, and then fails the rest. `on_result` gets them all.
+    /// Blocks until every record has a result, for at most `timeout`, and then fails the remaining records. All results
+    /// are passed to `on_result`.
     pub fn close_within(
         mut self,
         timeout: Duration,
@@ -256,7 +258,7 @@ impl PolledProducer {
 type OnResult<'a> = dyn FnMut(u64, Result<&Report, &Error>) + 'a;
 
 impl Driven {
-    /// Acts on the engine, and carries out the effects.
+    /// Runs `act` on the engine, and carries out the resulting effects.
     fn step<R>(&mut self, act: impl FnOnce(&mut Links<'_, u64>) -> R) -> R {
         let Self { engine, effects, sockets, clock, results } = self;
         let mut links = Links { engine, effects, sockets, now: clock.now() };
@@ -285,7 +287,8 @@ impl Driven {
     }
 }
 
-/// A single descriptor for all connections, which never changes. It is readable when [`PolledProducer::poll`] has work.
+/// A single descriptor stands for all connections, and never changes. It is readable when [`PolledProducer::poll`] has
+/// work.
 #[cfg(unix)]
 impl std::os::fd::AsFd for PolledProducer {
     fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {

@@ -186,7 +186,8 @@ impl Profile {
             tracing::warn!("{warning}");
         }
 
-        // A pipe cannot be read twice. The path is absolute, because the process may change its directory.
+        // Remember only regular files for reloading, because a pipe cannot be read twice. Store the absolute path,
+        // because the process may change its working directory.
         if let Ok(path) = std::path::absolute(path)
             && path.is_file()
         {
@@ -351,7 +352,7 @@ fn parse(text: &str) -> Result<Profile, String> {
     if text.lines().any(|line| line.starts_with("bootstrap.servers")) {
         return Err("the file has settings for Kafka clients".into());
     }
-    // The parser's own message quotes the line, which may contain the password.
+    // Do not pass on the parser's own message, because it quotes the line, which may contain the password.
     let table = text.parse::<Table>().map_err(|error| {
         let start = error.span().map_or(0, |span| span.start);
         let line = 1 + text.bytes().take(start).filter(|byte| *byte == b'\n').count();

@@ -1,4 +1,4 @@
-//! A record to be sent. Borrowed by the caller, and copied once, into its batch.
+//! A record to be sent. It borrows the caller's data, which is copied once, into the batch.
 
 use std::time::Duration;
 
@@ -119,7 +119,8 @@ impl<'a> Record<'a> {
     ///
     /// A record that has not been sent by its deadline is never sent. The other records keep their order, and their own
     /// deadlines. A record with a deadline does not wait for the memory budget: it fails with
-    /// [`Error::Full`](crate::Error::Full). A transaction refuses it, since all its records have one outcome.
+    /// [`Error::Full`](crate::Error::Full). A transaction refuses a record with a deadline, since all records of a
+    /// transaction have the same outcome.
     ///
     /// ```no_run
     /// # use corelog::{Builder, Record};

@@ -8,7 +8,7 @@ use corelog_protocol::ids::BrokerId;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub struct Unreachable {
-    /// The last failure for each address. Empty if brokers respond, but none of them is the leader.
+    /// The last failure for each address. Empty if brokers do respond, but none of them is the leader.
     pub attempts: Vec<FailedAttempt>,
 }
 
@@ -20,8 +20,8 @@ pub struct FailedAttempt {
     pub address: String,
     /// The broker that advertises the address, or `None` if the address comes from the client's settings.
     pub advertised_by: Option<BrokerId>,
-    /// Whether the cluster relies on this broker although it has never responded at this address, which suggests that
-    /// it advertises a wrong one.
+    /// Whether the cluster relies on this broker although the broker has never responded at this address. This suggests
+    /// that the broker advertises a wrong address.
     pub is_address_doubtful: bool,
     /// Human-readable cause of the failure.
     pub cause: String,

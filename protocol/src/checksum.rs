@@ -39,8 +39,8 @@ pub fn crc32c(bytes: &[u8]) -> u32 {
     append(0, bytes)
 }
 
-/// Minimum length at which the `crc32c` crate processes three streams in parallel. Below it, aligning the input only
-/// costs time.
+/// Minimum length at which the `crc32c` crate processes three streams in parallel. For shorter inputs, aligning the
+/// input only costs time.
 #[cfg(target_arch = "x86_64")]
 const PARALLEL_BYTES_MIN: usize = 768;
 

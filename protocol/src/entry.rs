@@ -76,9 +76,10 @@ pub enum EntryKind {
     ProducerState = 5,
     /// New log start offsets of partitions.
     LogStart = 6,
-    /// Snapshot of the lane's state before this entry. Local if its partition is [`LOCAL_PARTITION`].
+    /// Snapshot of the lane's state before this entry. It is a local entry if its partition is [`LOCAL_PARTITION`].
     Checkpoint = 9,
-    /// Has no content. Written when a lane becomes idle, to record its durable LSN. Local.
+    /// An entry without content, written when a lane becomes idle in order to record the lane's durable LSN. It is a
+    /// local entry.
     Padding = 10,
     /// A metadata change in the format that predates the Raft group. No longer read.
     Metadata = 11,
@@ -152,7 +153,7 @@ pub struct EntryHeader {
     pub body_crc: u32,
     /// Position in the lane.
     pub lsn: Lsn,
-    /// The epoch in which it was appended. Below 2^63.
+    /// The epoch in which the entry was appended. Below 2^63.
     pub epoch: Epoch,
     /// The first offset that the entry covers. For a gap, this holds the first LSN after the gap.
     pub base_offset: Offset,

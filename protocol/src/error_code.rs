@@ -65,7 +65,7 @@ error_codes! {
     AuthRequired = 5, definite, final_;
     /// The credentials are wrong. Also returned for an unknown user.
     AuthFailed = 6, definite, final_;
-    /// The authenticated user lacks the required permission. Also returned if the topic does not exist.
+    /// The authenticated user lacks the required permission. The user gets this code even if the topic does not exist.
     AccessDenied = 7, definite, final_;
     /// The client expects another cluster, or another incarnation of this broker.
     WrongCluster = 8, definite, final_;
@@ -151,8 +151,8 @@ error_codes! {
     DuplicateMismatch = 82, definite, final_;
     /// A newer epoch of this producer id has appended batches.
     ProducerFenced = 83, definite, final_;
-    /// The batch is a duplicate. The broker no longer knows its offset, since the producer has sent many batches after
-    /// it.
+    /// The batch is a duplicate, but the broker no longer knows the original's offset, because the producer has sent
+    /// many batches since then.
     DuplicateForgotten = 84, indefinite, final_;
     /// The leader does not have the batch that a `ProduceQuery` refers to. Send the batch itself.
     BatchMissing = 85, definite, retry;
@@ -202,7 +202,7 @@ error_codes! {
     TransactionBusy = 180, definite, retry;
     /// The parts of a transactional write belong to different lanes.
     NotOneLane = 181, definite, final_;
-    /// The lease of a job has ended, so a transaction cannot accept it.
+    /// The lease of a job has ended, so a transaction cannot accept the job.
     LeaseEnded = 182, definite, final_;
     /// The producer has since used a newer connection, so this request may be an old one that was delayed in transit.
     StaleConnection = 183, definite, retry;

@@ -234,8 +234,9 @@ impl FrameHeader {
 }
 
 impl FrameError {
-    /// Error code to respond with before closing the connection or skipping the frame. `None` means either to read
-    /// more, or to close without responding because the peer speaks a different protocol.
+    /// The error code to respond with before closing the connection or skipping the frame. `None` means that no
+    /// response is sent: either more bytes have to be read, or the peer speaks a different protocol and the connection
+    /// is just closed.
     pub const fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Incomplete { .. } | Self::HeaderCrc | Self::Magic => None,

@@ -51,11 +51,11 @@ macro_rules! position {
 }
 
 identifier! {
-    /// Position of a record in its partition. Counted from 0 without gaps.
+    /// Position of a record in its partition. Counted from 0 without holes.
     Offset(u64)
 }
 identifier! {
-    /// Log sequence number: position of an entry in its lane. Counted from 0 without gaps.
+    /// Log sequence number: position of an entry in its lane. Counted from 0 without holes.
     Lsn(u64)
 }
 identifier! {
@@ -141,7 +141,7 @@ impl ProducerId {
 }
 
 impl ShardId {
-    /// In a preamble: the shard that accepts the connection also serves it.
+    /// In a preamble, asks to be served by whichever shard accepts the connection.
     pub const ANY: Self = Self(u16::MAX);
 }
 

@@ -7,7 +7,7 @@
 //! crc32c u32 (of all that follows) | "LOST" | zeros, as many as the body had bytes
 //! ```
 //! The marker's own checksum is valid but differs from the one in the entry header, so it cannot be mistaken for
-//! another body. It depends on the header alone: every replica writes the same bytes.
+//! another body. The marker depends on the header alone, so every replica writes the same bytes.
 
 use crate::checksum::{crc32c, seal_body};
 use crate::entry::EntryHeader;

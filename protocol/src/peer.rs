@@ -29,7 +29,7 @@ pub struct PeerIdentity {
     pub cluster: ClusterId,
     /// The broker's id in the cluster. Never 0.
     pub broker: BrokerId,
-    /// Incarnation of its data directories.
+    /// Incarnation of the broker's data directories.
     pub incarnation: Incarnation,
     /// Random number that identifies the process, chosen at startup.
     pub life: u64,
@@ -37,9 +37,9 @@ pub struct PeerIdentity {
     pub shard: ShardId,
     /// Number of shards of the broker. At least 1.
     pub shards: u16,
-    /// Age counter of its data directories, which makes it possible to detect that an old copy of them was restored. It
-    /// increases soon after each startup and regularly while the broker runs, but only once the other brokers know the
-    /// previous value. 0 if not reported.
+    /// Age counter of the broker's data directories, which makes it possible to detect that an old copy of them was
+    /// restored. The counter increases soon after each startup and regularly while the broker runs, but only once the
+    /// other brokers know the previous value. 0 if not reported.
     pub age: u32,
     /// The metadata version at which this incarnation replaced an earlier one with the same broker id. A receiver whose
     /// metadata is older cannot know of the replacement yet, so it trusts this value. 0 if this is the first
@@ -128,7 +128,7 @@ impl PeerRelation {
 /// length is a multiple of 8 either way, so there is no padding.
 pub const PEER_HELLO_BYTES: usize = 48;
 
-/// `choice` is the claim of a hello, or the relation of a reply.
+/// Encodes the control part of either message. `choice` is the claim of a hello, or the relation of a reply.
 fn encode(version: u16, from: &PeerIdentity, choice: u16) -> Vec<u8> {
     let mut bytes = [0; PEER_HELLO_BYTES];
     put(&mut bytes, 0, version.to_le_bytes());
@@ -200,8 +200,8 @@ impl PeerHello {
     /// Reads a control part.
     ///
     /// # Errors
-    /// If it has the wrong length, version 0, broker 0, an unknown claim, or a shard number that its broker does not
-    /// have.
+    /// If the control part has the wrong length, version 0, broker 0, an unknown claim, or a shard number that its
+    /// broker does not have.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let (version, from, claim) = decode(control)?;
         let claim =

@@ -78,7 +78,7 @@ impl fmt::Debug for PoolName {
 /// A pool on one broker. It changes only with a restart.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pool {
-    /// The same on all brokers that have the pool.
+    /// The pool's name, which is the same on all brokers that have the pool.
     pub name: PoolName,
     /// Number of reserved shards, at least 1.
     pub shards: u16,
@@ -150,13 +150,13 @@ pub struct ShardLayout<'a> {
 }
 
 impl<'a> ShardLayout<'a> {
-    /// `shards` includes the pools' shards. Untrusted values must pass [`Self::check`].
+    /// Creates a layout. `shards` includes the pools' shards. Untrusted values must pass [`Self::check`].
     #[must_use]
     pub fn new(shards: u16, pools: &'a [Pool]) -> Self {
         Self { shards, pools }
     }
 
-    /// A broker without pools.
+    /// The layout of a broker without pools.
     #[must_use]
     pub fn plain(shards: u16) -> Self {
         Self::new(shards, &[])
@@ -217,7 +217,8 @@ impl<'a> ShardLayout<'a> {
         self.pools.iter().find(|pool| pool.disk == Some(disk)).map(|pool| pool.name)
     }
 
-    /// The shard that has, or would have, the lane's replica. It is ordinary if the broker lacks the lane's pool.
+    /// The shard that has, or would have, the lane's replica. This is an ordinary shard if the broker lacks the lane's
+    /// pool.
     #[must_use]
     pub fn shard_of(self, lane: LaneId, class: LaneClass) -> ShardId {
         let turn = LaneId(lane.0.saturating_sub(class.skipped));

@@ -27,7 +27,8 @@ pub struct Produce {
     pub check_delays: bool,
     /// Whether the client has sent this batch before without receiving a response.
     pub sent_before: bool,
-    /// Epoch and sequence of the earlier attempt, if they differ from those of the batch. Only with `sent_before`.
+    /// Epoch and sequence of the earlier attempt, if they differ from those of the batch. Set only together with
+    /// `sent_before`.
     pub former: Option<PreviousSequence>,
 }
 
@@ -44,13 +45,13 @@ pub struct PreviousSequence {
 
 /// Bit 0 of the flags of a `Produce`.
 const WANT_STAGES: u8 = 1;
-/// Bit 1.
+/// Bit 1 of the flags of a `Produce`.
 const SENT_BEFORE: u8 = 2;
-/// Bit 2.
+/// Bit 2 of the flags of a `Produce`.
 const HAS_FORMER: u8 = 4;
-/// Bit 3.
+/// Bit 3 of the flags of a `Produce`.
 const HAS_OLDER: u8 = 8;
-/// Bit 4.
+/// Bit 4 of the flags of a `Produce`.
 const CHECK_DELAYS: u8 = 16;
 
 impl Produce {
@@ -162,20 +163,20 @@ impl Produce {
 pub struct StageTimes {
     /// From receiving the frame's first byte to receiving its last.
     pub socket_ns: u32,
-    /// Waiting to be processed.
+    /// Time spent waiting to be processed.
     pub queue_ns: u32,
     /// Validation, and copying into the write group.
     pub append_ns: u32,
-    /// Ends when the write has completed.
+    /// Time until the write has completed.
     pub write_ns: u32,
-    /// Ends when the fsync has completed.
+    /// Time from the end of the write until the fsync has completed.
     pub flush_ns: u32,
-    /// Replicated lanes only. Ends when the batch has been sent to enough followers for a quorum. 0 if that happened
-    /// earlier.
+    /// Time until the batch has been sent to enough followers for a quorum, or 0 if that happened before this stage.
+    /// Applies only to replicated lanes.
     pub replicate_ns: u32,
-    /// Replicated lanes only. Ends when a quorum has acknowledged.
+    /// Time until a quorum has acknowledged the batch. Applies only to replicated lanes.
     pub quorum_ns: u32,
-    /// Ends when the acknowledgment has been passed to the socket.
+    /// Time until the acknowledgment has been passed to the socket.
     pub reply_ns: u32,
 }
 
@@ -220,7 +221,7 @@ impl StageTimes {
 pub struct ProduceAck {
     /// Offset of the batch's first record.
     pub base_offset: Offset,
-    /// The epoch in which it was appended.
+    /// The epoch in which the batch was appended.
     pub epoch: Epoch,
     /// Append time in ms since 1970.
     pub append_time: i64,

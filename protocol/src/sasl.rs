@@ -11,9 +11,9 @@ use crate::scram;
 pub enum Mechanism {
     /// Proof of knowledge of the password.
     Scram(scram::Mechanism),
-    /// The password itself (RFC 4616). Only over TLS.
+    /// The client sends the password itself (RFC 4616). Allowed only over TLS.
     Plain,
-    /// A signed token (RFC 7628). Only over TLS.
+    /// The client sends a signed token (RFC 7628). Allowed only over TLS.
     OauthBearer,
 }
 
@@ -91,7 +91,8 @@ impl<'a> Plain<'a> {
 /// An OAUTHBEARER message.
 #[derive(Clone)]
 pub struct Bearer<'a> {
-    /// If present, it must equal the token's subject. Only the verifier of the token can check that.
+    /// The authorization id, which must equal the token's subject if it is present. Only the code that verifies the
+    /// token can check this.
     pub authorization_id: Option<String>,
     /// The token, not verified yet.
     pub token: &'a str,
@@ -132,7 +133,8 @@ pub(crate) struct Gs2Header<'a> {
 }
 
 impl<'a> Gs2Header<'a> {
-    /// Also returns `None` if the client requires channel binding, which none of the offered mechanisms supports.
+    /// Parses the header. Returns `None` if it is malformed, or if the client requires channel binding, which none of
+    /// the offered mechanisms supports.
     pub fn parse(message: &'a str) -> Option<Self> {
         let after_flag = message.strip_prefix("n,").or_else(|| message.strip_prefix("y,"))?;
         let (attribute, rest) = after_flag.split_once(',')?;

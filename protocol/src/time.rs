@@ -17,9 +17,9 @@ pub struct Wall(pub i64);
 /// Both clocks at the start of a step.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Now {
-    /// For deadlines and durations.
+    /// The monotonic clock, for deadlines and durations.
     pub monotonic: Monotonic,
-    /// For timestamps.
+    /// The wall clock, for timestamps.
     pub wall: Wall,
 }
 

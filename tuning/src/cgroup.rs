@@ -26,7 +26,7 @@ pub struct Cgroup {
     pub memory_bytes: Option<u64>,
     /// Memory of the whole host, which is the limit of the root group.
     pub host_memory_bytes: Option<u64>,
-    /// Lines such as `259:0 wbps=1000000`.
+    /// The group's I/O limits, as lines such as `259:0 wbps=1000000`.
     pub io_limits: Vec<String>,
 }
 

@@ -149,7 +149,7 @@ fn file_system(path: &Path) -> io::Result<String> {
 
 fn block_sizes(device: u64) -> (u64, u64) {
     let base = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
-    // A partition has no `queue` folder, but its device has one a level up.
+    // A partition has no `queue` folder, so fall back to the folder of its device, one level up.
     let read = |name: &str| {
         ["queue", "../queue"]
             .iter()
@@ -177,7 +177,7 @@ fn try_direct_write(folder: &Path) -> io::Result<()> {
         }
         Err(error) => return Err(error),
     };
-    // Large enough to contain an aligned block.
+    // Allocate two blocks, so that the buffer always contains an aligned one.
     let buffer = vec![0u8; 2 * BLOCK_BYTES];
     let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
     let reserved =

@@ -15,7 +15,7 @@ const MEMLOCK_CURE: &str = "set `ulimit -l unlimited`, `LimitMEMLOCK=infinity` i
 /// How a shard performs disk and socket I/O.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum IoBackend {
-    /// The faster one.
+    /// io_uring, the faster backend.
     IoUring,
     /// epoll, and a pool of threads for the disk.
     Threads,

@@ -44,7 +44,7 @@ pub struct Wanted {
     pub free_bytes_min: u64,
 }
 
-/// What a problem is about.
+/// The subject of a problem.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Topic {
     /// The kernel's support for io_uring.
@@ -68,7 +68,7 @@ pub enum Topic {
 pub struct Finding {
     /// The requirement that is not met.
     pub topic: Topic,
-    /// True if the broker cannot run on this host. Otherwise it runs with a warning.
+    /// True if the broker cannot run on this host. Otherwise the broker runs with a warning.
     pub refusal: bool,
     /// The problem and its fix, for the operator.
     pub sentence: String,

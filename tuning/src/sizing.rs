@@ -16,23 +16,24 @@ const SHARD_OPEN_FILES: u64 = 256;
 
 /// The shards of a broker.
 ///
-/// By default there is one per core, but at most one per whole core of the CPU quota, because when the quota runs out,
-/// the kernel pauses all shards. Each shard also needs 256 file descriptors. For their budgets, see
+/// By default there is one shard per core, but at most one per whole core of the CPU quota, because when the quota runs
+/// out, the kernel pauses all shards. Each shard also needs 256 file descriptors. For the shards' memory budgets, see
 /// [`default_shard_bytes`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sizing {
-    /// One per shard.
+    /// The core of each shard.
     pub cores: Vec<usize>,
     /// Whether to pin the shards to their cores. False if the CPU quota is less than the number of allowed cores and
-    /// the settings specify no cores. With pinning, all such containers on a host would crowd their shards onto the
-    /// host's first cores.
+    /// the settings specify no cores. With pinning, all containers with such a quota on one host would crowd their
+    /// shards onto the host's first cores.
     pub should_pin: bool,
     /// Memory budget of one shard.
     pub shard_bytes: u64,
 }
 
 impl Sizing {
-    /// `allowed` lists the cores that the process may use. Also returns any problems with settings that do not fit.
+    /// Sizes the shards, given the cores that the process may use in `allowed`. Also returns a problem for each setting
+    /// that does not fit.
     pub fn new(wanted: &Wanted, allowed: &[usize], cgroup: &Cgroup) -> (Self, Vec<Finding>) {
         let cores = if wanted.cores.is_empty() { allowed } else { &wanted.cores };
         let for_budgets = cgroup.memory_bytes.map_or(u64::MAX, |bytes| bytes / 2);
@@ -123,7 +124,7 @@ fn check_quota(cgroup: &Cgroup, shards: usize) -> Option<Finding> {
     )))
 }
 
-/// `bytes_each` is one shard's budget plus its I/O memory.
+/// Checks that the shards fit into memory. `bytes_each` is one shard's budget plus its I/O memory.
 fn check_memory(cgroup: &Cgroup, shards: usize, bytes_each: u64) -> Option<Finding> {
     let needed = bytes_each.saturating_mul(shards as u64);
     let limit = cgroup.memory_bytes.filter(|limit| *limit < needed)?;

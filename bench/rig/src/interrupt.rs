@@ -25,7 +25,7 @@ impl Interrupt {
     /// immediately.
     pub fn catch() -> io::Result<Self> {
         let raised = Arc::new(AtomicBool::new(false));
-        // Handlers run in this order, so the first signal finds the flag unset.
+        // Handlers run in the order of registration, so the first signal finds the flag unset.
         flag::register_conditional_default(SIGINT, Arc::clone(&raised))?;
         flag::register(SIGINT, Arc::clone(&raised))?;
         flag::register(SIGTERM, Arc::clone(&raised))?;

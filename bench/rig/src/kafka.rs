@@ -1,5 +1,5 @@
-//! A blocking Kafka-protocol connection to a single broker, and the requests that the victim and the loads have in
-//! common.
+//! A blocking Kafka-protocol connection to a single broker, and the requests that the noisy neighbours and their victim
+//! have in common.
 //!
 //! A client library would spend more time generating a load than the broker spends serving it. Instead, a load encodes
 //! a request once and sends it repeatedly.
@@ -221,7 +221,7 @@ impl Connection {
     }
 }
 
-/// A record written by the victim.
+/// A record written by the victim, the measured application in the noisy-neighbour benchmark.
 pub struct Numbered {
     pub offset: i64,
     /// `None` for a transaction marker.
@@ -338,7 +338,7 @@ pub fn new_member_id() -> String {
     format!("{:021}A", crate::unix_nanos())
 }
 
-/// The first heartbeat of a member, still without a subscription.
+/// Builds a member's first heartbeat, without a subscription.
 pub fn join(group: &str) -> ConsumerGroupHeartbeatRequest {
     ConsumerGroupHeartbeatRequest {
         group_id: group.into(),
@@ -349,7 +349,7 @@ pub fn join(group: &str) -> ConsumerGroupHeartbeatRequest {
     }
 }
 
-/// A name of 40 characters.
+/// Returns a 40-character topic name that contains this number.
 pub fn topic_name(number: usize) -> String {
     format!("department.service.events.of-team-{number:06}")
 }

@@ -45,7 +45,7 @@ impl From<Counts> for Latencies {
     }
 }
 
-/// All values are in nanoseconds.
+/// Summary of a latency distribution, in nanoseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quantiles {
     pub p50: u64,
@@ -95,12 +95,12 @@ impl Latencies {
         self.histogram.len()
     }
 
-    /// In nanoseconds.
+    /// Returns the latency at this quantile, in nanoseconds.
     pub fn at(&self, quantile: f64) -> u64 {
         self.histogram.value_at_quantile(quantile)
     }
 
-    /// In nanoseconds, or 0 if there are no samples.
+    /// Returns the mean latency in nanoseconds, or 0 if there are no samples.
     pub fn mean(&self) -> f64 {
         self.histogram.mean()
     }
@@ -120,7 +120,7 @@ pub fn show(nanos: u64) -> String {
     }
 }
 
-/// For an even count, returns the mean of the two middle values. Returns NaN if there are none.
+/// Returns the median, or NaN if there are no values. The median of an even count is the mean of the two middle values.
 pub fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     let middle = figures.len() / 2;

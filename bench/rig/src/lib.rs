@@ -63,7 +63,8 @@ fn retry<T>(
             Err(error) if begin.elapsed() < timeout => error,
             result => return result,
         };
-        // An attempt that can never succeed would otherwise look like a hang, for minutes.
+        // Report the failure early, because an attempt that can never succeed would otherwise look like a hang for
+        // minutes.
         if !is_reported && begin.elapsed() > timeout / 6 {
             eprintln!("still trying after {:.0?}: {error:#}", begin.elapsed());
             is_reported = true;

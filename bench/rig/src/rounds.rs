@@ -50,12 +50,12 @@ impl Samples {
         median(self.0.iter().map(of).collect())
     }
 
-    /// In nanoseconds.
+    /// The p50 latency, in nanoseconds.
     pub fn p50(&self) -> f64 {
         self.median(|sample| sample.outcome.latencies.at(0.5) as f64)
     }
 
-    /// In nanoseconds.
+    /// The p99 latency, in nanoseconds.
     pub fn p99(&self) -> f64 {
         self.median(|sample| sample.outcome.latencies.at(0.99) as f64)
     }

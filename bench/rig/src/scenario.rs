@@ -14,7 +14,7 @@ use crate::schedule::Plan;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
-    /// One line for the report.
+    /// A one-line title for the report.
     pub title: String,
     /// Purpose of the scenario.
     #[serde(default)]
@@ -55,7 +55,7 @@ pub struct Records {
     pub bytes: usize,
     /// Number of distinct keys per producer, or 0 for records without a key.
     pub keys: u64,
-    /// Must not be `none`, which has no acknowledgment to measure.
+    /// The durability level. It must not be `none`, which has no acknowledgment to measure.
     #[serde(with = "by_name")]
     pub level: Durability,
     /// Number of producers. They send round-robin, and each keeps its own record order.
@@ -157,7 +157,7 @@ pub struct Neighbour {
     pub per_second: u64,
     /// Length of a record's value.
     pub bytes: usize,
-    /// Share of the time in which it also keeps each shard busy with lookups.
+    /// Percentage of the time in which the neighbour also keeps each shard busy with lookups.
     pub busy_percent: u8,
 }
 

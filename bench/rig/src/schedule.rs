@@ -14,11 +14,11 @@ pub type Schedule = Box<dyn Iterator<Item = u64> + Send>;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 pub enum Plan {
-    /// Equal intervals.
+    /// Records are sent at equal intervals.
     Constant { per_second: f64 },
     /// Independent random arrivals.
     Poisson { per_second: f64 },
-    /// Rises from one rate to another in equal steps.
+    /// The rate rises from one value to another in equal steps.
     Step { from_per_second: f64, to_per_second: f64, steps: u32 },
     /// A constant rate that temporarily rises to a multiple of itself. With `every_seconds`, the spike repeats.
     Spike {
@@ -141,7 +141,7 @@ fn piecewise(pieces: Vec<(u64, f64)>) -> Schedule {
 fn poisson(per_second: f64, seed: u64) -> Schedule {
     let (mut random, mut now) = (Random::new(seed), 0.0);
     Box::new(std::iter::repeat_with(move || {
-        // The 53 bits that an f64 holds: uniform in (0, 1].
+        // Use the 53 bits that an f64 can hold, to get a uniform value in (0, 1].
         let uniform = ((random.next_u64() >> 11) + 1) as f64 / (1_u64 << 53) as f64;
         now -= uniform.ln() * SECOND / per_second;
         now as u64
@@ -197,7 +197,7 @@ mod tests {
     fn poisson_counts_have_a_variance_equal_to_their_mean() {
         for seed in 0..5 {
             let times = all(&Plan::Poisson { per_second: 1000.0 }, 100.0, seed);
-            // 100,000 expected, with a standard deviation of 316.
+            // The expected count is 100,000, with a standard deviation of 316.
             assert!((98_500..101_500).contains(&times.len()), "seed {seed}: {}", times.len());
             let mut counts = vec![0.0; 10_000];
             times.iter().for_each(|time| counts[(time / 10_000_000) as usize] += 1.0);

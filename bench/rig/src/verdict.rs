@@ -53,7 +53,8 @@ pub struct Ratio {
     pub low: f64,
     pub middle: f64,
     pub high: f64,
-    /// `None` if the blocks are not paired, or there are too few.
+    /// The confidence interval for the median of the per-pair ratios. `None` if the blocks are not paired, or there are
+    /// too few.
     pub median_pair: Option<MedianPair>,
 }
 

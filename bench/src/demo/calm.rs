@@ -58,19 +58,19 @@ pub struct Compared {
     pub three: f64,
 }
 
-/// A value is 0 if no response arrived within the measured period.
+/// The p50 and p99 latencies. A value is 0 if no response arrived within the measured period.
 #[derive(Clone, Copy, Debug)]
 pub struct Latency {
     pub p50_nanos: Compared,
     pub p99_nanos: Compared,
 }
 
-/// Medians over the rounds.
+/// The demo's results, as medians over the rounds.
 #[derive(Clone, Copy, Debug)]
 pub struct Figures {
     pub lone: Latency,
     pub scheduled: Latency,
-    /// Bytes of record values, each counted once.
+    /// Throughput of record values. Each byte is counted once.
     pub bytes_per_second: Compared,
     pub steal_percent: f64,
 }

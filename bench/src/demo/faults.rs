@@ -58,8 +58,8 @@ impl FaultSequence<'_> {
         self.wait("three brokers", load / 4);
         let busiest = self.leader_of_busiest_lane()?;
         self.kill(busiest, &format!("broker {busiest}, the busiest leader"))?;
-        // Read this after the new leaders have taken over, so that bytes replicated during the failover do not count as
-        // missed.
+        // Read the counters after the new leaders have taken over, so that bytes replicated during the failover do not
+        // count as missed.
         let before = self.copied_by_others(busiest)?;
         self.wait("two of three brokers", load / 4);
 

@@ -13,7 +13,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct Screen {
-    /// Hidden unless stderr is a terminal.
+    /// The progress bar, which is hidden unless stderr is a terminal.
     bar: ProgressBar,
     folder: PathBuf,
     interrupt: Interrupt,

@@ -111,7 +111,7 @@ fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
     choices[random.below(choices.len() as u64) as usize]
 }
 
-/// 10 to 50 page views per second. Every fifth one leads to an order.
+/// Generates 10 to 50 page views per second. Every fifth page view leads to an order.
 fn visit(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let (producer, begin) = (client.producer(), Instant::now());
     let mut random = Random::new(corelog_rig::unix_nanos());

@@ -8,7 +8,7 @@ use corelog_rig::rounds::time;
 use super::PER_SECOND;
 use super::calm::{Compared, Figures, Latency};
 
-/// Above this, the results say more about the hypervisor than about the broker.
+/// Above this steal time, the results say more about the hypervisor than about the broker.
 const STEAL_PERCENT_MAX: f64 = 3.0;
 
 pub fn calm(figures: &Figures) -> String {

@@ -20,11 +20,11 @@ use serde::{Deserialize, Serialize};
 
 use super::target::Session;
 
-/// The bare loop writes all its requests before it reads a response. If the responses filled the socket buffers, both
-/// ends would deadlock.
+/// Limit on the bare loop's requests in flight. The loop writes all its requests before it reads a response, so if the
+/// responses filled the socket buffers, both ends would deadlock.
 const IN_FLIGHT_MAX: usize = 16_384;
 
-/// Times in nanoseconds, rates in bytes per second.
+/// The baseline measurements. Times are in nanoseconds, and rates in bytes per second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Baseline {
     /// Latency of writing and fsyncing one block.
@@ -154,7 +154,7 @@ fn describe(shape: &Shape, mode: Mode) -> String {
     format!("{pace} of {} B, one to a batch, {}", shape.record_bytes, mode.name())
 }
 
-/// Quantiles that approach 1, and their values.
+/// Returns pairs of quantile and latency, for a series of quantiles that approach 1.
 pub fn curve(latencies: &Latencies) -> Vec<(f64, u64)> {
     let count = latencies.count();
     let mut points: Vec<(f64, u64)> = (0..=100)

@@ -26,7 +26,8 @@ pub struct Stored {
 impl Stored {
     /// Writes the folder, and prints the report.
     pub fn publish(&self, folder: &Path) -> Result<()> {
-        // Attempt both, so that neither an unwritable folder nor a closed stdout loses the whole run.
+        // Try both to write the folder and to print the report, so that neither an unwritable folder nor a closed
+        // stdout loses the whole run.
         let written = self.write(folder);
         println!("{}", text::render(&self.outcome));
         written.with_context(|| format!("cannot write {}", folder.display()))?;

@@ -18,7 +18,7 @@ use super::outcome::Outcome;
 /// The exit code of a command that could not do its work. Also used for invalid options.
 pub const EXIT_ERROR: u8 = 2;
 
-/// The overall status of several checks is the maximum of their statuses.
+/// The result of a check. The overall status of several checks is the maximum of their statuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
@@ -51,7 +51,7 @@ pub struct Objective {
     pub nanos: u64,
 }
 
-/// Both latencies are measured from when the record was due.
+/// The latency that an objective bounds. Both kinds are measured from when the record was due.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum LatencyKind {
     /// Time until the producer receives the response.
@@ -181,7 +181,7 @@ impl Objective {
         }
     }
 
-    /// The minimum number of samples for at least one to be above the quantile.
+    /// The smallest sample count at which at least one sample lies above the quantile.
     pub fn samples_min(self) -> u64 {
         (1.0 / (1.0 - self.quantile)).round() as u64
     }

@@ -26,7 +26,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// `folder` is the data folder.
+    /// Collects the information about this machine. `folder` is the data folder.
     pub fn look(folder: &Path) -> Self {
         let line = |name| os::field("/proc/cpuinfo", name);
         let memory = os::field_bytes("/proc/meminfo", "MemTotal") as f64;

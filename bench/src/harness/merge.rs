@@ -32,7 +32,7 @@ pub struct Together {
 pub struct Membership {
     start: String,
     part: Option<Part>,
-    /// Distinguishes a copy of this result from a different result.
+    /// A nonce that distinguishes a copy of this result from a different result.
     nonce: u64,
 }
 

@@ -25,8 +25,8 @@ use super::target::{Origin, Session};
 /// Version of the file format. Other versions are rejected.
 const FORMAT: u32 = 1;
 
-/// This struct has more than fifteen fields because they are the keys of `result.json`, which programs and stored
-/// results rely on.
+/// The result of a run. This struct has more than fifteen fields because they are the keys of `result.json`, which
+/// programs and stored results rely on.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
     pub format: u32,
@@ -79,7 +79,7 @@ pub struct Checked {
     pub sent: u64,
     pub acknowledged: u64,
     pub refused: u64,
-    /// Neither acknowledged nor refused.
+    /// Records that were neither acknowledged nor refused.
     pub open: u64,
     pub read: u64,
     pub anomalies_found: u64,
@@ -108,7 +108,7 @@ pub struct Figures {
     pub service: Spread,
     /// Time from the intended send until the consumer received the record.
     pub end_to_end: Option<Spread>,
-    /// How late the sender was.
+    /// How long after its due time each record was sent.
     pub lag: Option<Spread>,
 }
 
@@ -495,7 +495,8 @@ fn shards(measured: &Measured) -> Vec<Shard> {
 }
 
 fn ratios(scenario: &Scenario, figures: &Figures, baseline: &Baseline) -> Vec<Ratio> {
-    // A rejection needs no fsync, so a broker that rejects every record would beat the baseline.
+    // Report no ratios if nothing was acknowledged. A rejection needs no fsync, so a broker that rejects every record
+    // would beat the baseline.
     if figures.acknowledged == 0 {
         return Vec::new();
     }
@@ -526,7 +527,8 @@ fn ratios(scenario: &Scenario, figures: &Figures, baseline: &Baseline) -> Vec<Ra
     let replicated = format!("{same_load}{plus}");
     if let Some(response) = &figures.response {
         ratios.push(time("response time p50", response.p50, bare.p50 + replication, &replicated));
-        // The tail latency of a run with faults includes their pauses, which the baseline does not have.
+        // The tail latency of a run with faults includes the pauses that the faults cause, which the baseline does not
+        // have.
         if scenario.faults.is_empty() {
             ratios.extend([
                 time("response time p99", response.p99, bare.p99 + replication, &replicated),

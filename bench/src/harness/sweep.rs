@@ -31,7 +31,7 @@ const LATE_SHARE_MAX: f64 = 0.03;
     mut_arg("warm_up", |warm_up| warm_up.help("First part of that time, which is not measured (default: a fifth)"))
 )]
 pub struct Arguments {
-    /// As for `run`. Its schedule and its faults are not used
+    /// The scenario, given as for `run`. Its schedule and its faults are not used
     scenario: Option<String>,
     /// Latency bound: "p99 < 2ms" until the acknowledgment, or "reader p99 < 50ms" until a consumer has the record
     #[arg(long, value_name = "BOUND")]
@@ -69,14 +69,14 @@ pub struct Trial {
     pub meets: bool,
     /// Whether the broker failed to keep up, regardless of latency.
     pub fell_behind: bool,
-    /// A record was lost, duplicated, reordered or changed.
+    /// Whether a record was lost, duplicated, reordered or changed.
     pub has_anomalies: bool,
     /// Whether the trial was noisy, and missed the objective by no more than the noise can explain.
     pub may_be_the_machine: bool,
     pub steal_percent: f64,
     /// Describes the noise during the trial, if there was any.
     pub disturbance: Option<String>,
-    /// Why the bench could not have sent more, if it was saturated.
+    /// A message about the bench's own limit, if the bench was saturated during the trial.
     pub bench_limit: Option<String>,
 }
 
@@ -218,7 +218,7 @@ fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Obje
     let reached = objective.latencies(totals).at(objective.quantile);
 
     // With a distant broker, the last response arrives after the end of the trial even if the broker has no backlog. So
-    // always allow it to be as late as the objective.
+    // always allow that response to be late by as much as the objective's latency bound.
     let seconds = scenario.seconds - scenario.warm_up_seconds;
     let late_seconds = measured.samples.seconds_of(scenario) - seconds;
     let late_seconds_max = (LATE_SHARE_MAX * seconds).max(objective.nanos as f64 / 1e9);

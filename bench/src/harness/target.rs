@@ -203,12 +203,12 @@ pub struct Session {
     brokers: Option<Brokers>,
     /// Process ids of brokers that were already running, if known.
     given_pids: Vec<u32>,
-    /// As `host:port`. Kafka's clients need the names to verify certificates.
+    /// The brokers' addresses as `host:port`. Kafka clients need the host names to verify certificates.
     addresses: Vec<String>,
-    /// Empty if the brokers are not secured.
+    /// The client profile, which is empty if the brokers are not secured.
     profile: Profile,
     pub label: Label,
-    /// See [`io::backend_of`]. Also `None` if the bench knows no native port.
+    /// The brokers' I/O backend, from [`io::backend_of`]. Also `None` if the bench knows no native port.
     pub io_backend: Option<IoBackend>,
     /// Cores of the load. Another session may have repinned the calling thread since this one started.
     load_cores: Vec<usize>,
@@ -289,7 +289,8 @@ impl Session {
             label.text += &format!(", I/O by {backend}");
         }
 
-        // Brokers that were already running may have topics of other runs.
+        // Derive the seed from the clock, so that the topic names are new. Brokers that were already running may have
+        // topics from other runs.
         let seed = corelog_rig::unix_nanos() & 0xffff_ffff_ffff;
         let load_cores = corelog_tuning::allowed_cores();
         Ok(Self {
@@ -333,7 +334,7 @@ impl Session {
         } else if self.brokers.is_none()
             && let Err(error) = driver.delete_topics()
         {
-            // The results are still valid.
+            // Only warn, because the results are still valid.
             eprintln!("corelog-bench: delete the topics {prefix}-* yourself: {error:#}");
         }
         measured
@@ -490,7 +491,7 @@ fn start_brokers(
 fn resolve(names: &[String]) -> Result<Vec<SocketAddr>> {
     let first_address = |name: &String| {
         let found = name.to_socket_addrs().with_context(|| format!("broker {name}"))?;
-        // A broker that listens on a host name prefers its IPv4 address.
+        // Prefer IPv4, because a broker that listens on a host name prefers its IPv4 address too.
         found
             .min_by_key(SocketAddr::is_ipv6)
             .with_context(|| format!("broker {name} has no address"))

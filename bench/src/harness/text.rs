@@ -12,12 +12,12 @@ use super::outcome::{Outcome, Ratio, Spread, Stages};
 /// The label for read amplification in all reports.
 pub const DISK_READ: &str = "bytes read from the disk per byte delivered";
 
-/// Included in every closed-loop report.
+/// The note that every closed-loop report includes.
 pub const CLOSED: &str = "Closed loop: each answer triggers the next record, so a slow broker \
     gets less load. A pause is one slow answer, however many users would have waited for it. \
     Service time is not latency, and no latency is reported.";
 
-/// Included in a report with a backlog if the brokers' processes are unknown.
+/// The note that a report with a backlog includes if the brokers' processes are unknown.
 pub const PERHAPS_CACHED: &str =
     "Reads from the disk are unknown, so the backlog may have come from memory.";
 
@@ -93,7 +93,7 @@ pub fn resources(outcome: &Outcome) -> Table {
     table
 }
 
-/// Throughput, cost, failures.
+/// Describes the run's throughput, cost and failures.
 pub fn rates(outcome: &Outcome) -> String {
     let figures = &outcome.figures;
     let mut text = format!(

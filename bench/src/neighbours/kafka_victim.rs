@@ -139,7 +139,7 @@ fn work_on_jobs(address: SocketAddr, topic: String) -> Result<Operation> {
     }))
 }
 
-/// The only member of the share group that has its topic's name.
+/// The only member of a share group. The group has the same name as its topic.
 struct ShareMember {
     connection: Connection,
     heartbeat: ShareGroupHeartbeatRequest,
@@ -232,8 +232,8 @@ impl ShareMember {
     }
 }
 
-/// A new instance of the victim needs a connection, a transactional id and a group. These are the first things to be
-/// rejected when the broker's tables are full.
+/// Simulates starting new instances of the victim. Each needs a connection, a transactional id and a group, and these
+/// are the first things to be rejected when the broker's tables are full.
 fn start_instances(address: SocketAddr, topic: String) -> Result<Operation> {
     Ok(Box::new(move |number| {
         let instance = format!("{topic}.{number}");

@@ -36,7 +36,7 @@ const SINK: &str = "sink";
 /// A client's backoff after a rejection or a closed connection.
 const BACKOFF: Duration = Duration::from_millis(20);
 
-/// The loads that leave state or work behind come last.
+/// The kinds of noisy neighbour. Those that leave state or work behind come last.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, strum::Display)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Load {
@@ -159,7 +159,7 @@ impl Loads {
         })
     }
 
-    /// Encodes the request that all clients of a load repeat. It is empty if their requests differ.
+    /// Encodes the request that all clients of a load repeat. Returns no bytes if the clients send different requests.
     fn repeated_request(&self, load: Load) -> Result<Vec<u8>> {
         let client_id = load.to_string();
         let produce = |batch: &[u8]| kafka::produce(SINK, 0..1, batch).encode(&client_id);
@@ -261,7 +261,8 @@ impl Application<'_> {
         Ok(connection)
     }
 
-    /// Most loads continue until their connection fails, which `stop` forces.
+    /// Sends the load over one connection. Most loads continue until the connection fails, and `stop` ends them by
+    /// making it fail.
     fn use_connection(&self, mut connection: Connection, client: i32) -> Result<()> {
         let connection = &mut connection;
         loop {

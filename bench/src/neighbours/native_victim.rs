@@ -74,7 +74,7 @@ fn work_on_jobs(address: SocketAddr, topic: String) -> Result<Operation> {
     }))
 }
 
-/// Opens a new connection each time, as the CLI does.
+/// Creates the admin activity, which opens a new connection for each operation, as the CLI does.
 fn administer(address: SocketAddr, prefix: String) -> Result<Operation> {
     Ok(Box::new(move |number| {
         let admin = connect(address, ADMIN_CLIENT_ID)?.admin();

@@ -25,18 +25,18 @@ pub type Operation = Box<dyn FnMut(u64) -> Result<u64> + Send>;
 pub struct Activity {
     pub name: &'static str,
     pub kind: Kind,
-    /// Connects to the broker. The string is the name of the activity's topic, and also of its group, queue or
+    /// Connects to the broker. The string names the activity's topic, and also the activity's group, queue or
     /// transactional id.
     pub open: fn(SocketAddr, String) -> Result<Operation>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Stores one record with the operation's number.
+    /// Each operation stores one record that contains the operation's number.
     Produce,
-    /// Also stores one record, but takes several requests.
+    /// Each operation stores one record, but takes several requests.
     RoundTrip,
-    /// Stores no record. It must succeed, but its latency does not matter.
+    /// The operation stores no record. It must succeed, but its latency does not matter.
     Command,
 }
 
@@ -186,7 +186,8 @@ impl Running {
     }
 }
 
-/// Runs `work` on the core of the victim's clients, if they have one. Threads that it starts stay there.
+/// Runs `work` on the core reserved for the victim's clients, if there is one. Threads that `work` starts stay on that
+/// core.
 fn on_victim_core<T>(pool: Option<&VictimPool>, work: impl FnOnce() -> T) -> Result<T> {
     let Some(core) = pool.and_then(|pool| pool.client_core) else { return Ok(work()) };
     let before = corelog_tuning::allowed_cores();

@@ -22,11 +22,11 @@ use super::{
 
 pub const PREFIX: &str = "/api/";
 
-/// Timeout for each request that a change makes. It is longer than an election.
+/// Timeout for each request that a change makes. The timeout is longer than an election takes.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rows in one page of a list.
 const ROWS: usize = 50;
-/// Clients limit the size of response headers.
+/// Maximum number of warnings in a response, because clients limit the size of response headers.
 const WARNINGS_MAX: usize = 8;
 
 static VIEWS: LazyLock<Vec<View>> = LazyLock::new(|| {
@@ -109,7 +109,8 @@ pub fn answer(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Re
     Ok(Response::ok(JSON, body))
 }
 
-/// Reads the query of a change. An unknown parameter, such as `dry_run`, must not be ignored, with or without a value.
+/// Parses the query string of a change request. An unknown parameter such as `dry_run` must not be ignored, even if it
+/// has no value.
 fn consent_of(query: &str) -> Result<Consent, corelog_admin::Error> {
     match query {
         "confirm=true" => Ok(Consent::Given),
@@ -178,7 +179,7 @@ pub struct NoQuery {}
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ListQuery {
-    /// Only rows whose names contain this text.
+    /// Selects only the rows whose names contain this text.
     pub filter: String,
     /// Number of rows to skip before the page.
     pub skip: usize,
@@ -189,7 +190,7 @@ pub struct ListQuery {
 pub struct Page<Row> {
     /// Total number of rows across all pages.
     total: usize,
-    /// At most 50.
+    /// The rows of this page, at most 50.
     rows: Vec<Row>,
 }
 

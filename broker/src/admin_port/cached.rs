@@ -9,7 +9,7 @@ use super::server::spawn;
 
 /// How long a request waits for the load that it started.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// A value is kept this many times as long as its load took, within these bounds.
+/// A value is cached for this many times as long as it took to load, within the bounds below.
 const KEEP_FACTOR: u32 = 20;
 const KEEP_MIN: Duration = Duration::from_secs(2);
 const KEEP_MAX: Duration = Duration::from_secs(30);
@@ -28,7 +28,7 @@ enum Load {
     #[default]
     Due,
     Running,
-    /// A load is running, but the value has changed since it began.
+    /// A load is running, but the value has changed since the load began.
     RunningOutdated,
     NotBefore(Instant),
 }

@@ -23,7 +23,7 @@ use crate::own_client;
 
 /// Timeout for one request to the cluster.
 pub const PATIENCE: Duration = Duration::from_secs(2);
-/// A list is left incomplete after this time, because during an outage each of its rows would wait for a timeout.
+/// After this time, a list is returned incomplete, because during an outage each of its rows would wait for a timeout.
 pub const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 const CLIENTS_MAX: usize = 16;
 /// An operation occupies one of the few clients, so it needs a time limit.
@@ -56,7 +56,7 @@ impl Clients {
         Self { own_address, keyring, permits: Mutex::default(), count_max: CLIENTS_MAX }
     }
 
-    /// Returns a source of clients that do not count against this one's limit.
+    /// Returns a separate source of clients with its own limit. Its clients do not count against the limit of `self`.
     pub fn with_own_limit(&self, count_max: usize) -> Self {
         Self { count_max, ..Self::new(self.own_address, self.keyring.clone()) }
     }
@@ -113,7 +113,7 @@ impl Clients {
         Ok(builder.name("corelog-admin"))
     }
 
-    /// One user gets at most half of the permits, and so cannot lock out the others.
+    /// Takes a permit for a client. One user gets at most half of the permits, and so cannot lock out the other users.
     fn take_permit(&self, user: Option<&Principal>) -> Result<Arc<Option<Principal>>> {
         let mut permits = lock(&self.permits);
         permits.retain(|permit| permit.strong_count() > 0);

@@ -10,7 +10,7 @@ use super::api::{ListQuery, Page};
 use super::http::HttpError;
 use super::viewer::Viewer;
 
-/// More accounts can be found with the filter.
+/// Maximum number of accounts in the list. The filter can be used to find others.
 const ACCOUNTS_SHOWN: usize = 10;
 
 results! {

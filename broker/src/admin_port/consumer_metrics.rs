@@ -33,8 +33,8 @@ impl OwnConsumers {
         let homes = homes_with_groups(&results);
         let topics = topic_names(&results, &results.reporter.queue_topics);
         drop(results);
-        // Keep the client for the next load, because each login adds a line to the audit log. Replace it after a
-        // failure, which may have been caused by a certificate from before a key rotation.
+        // Keep the client for the next load, because each login adds a line to the audit log. Replace the client after
+        // a failure, which may have been caused by a certificate from before a key rotation.
         let kept = lock(&site.consumers_client).take();
         if homes.is_empty() && topics.is_empty() {
             return Ok(Self::default());

@@ -3,7 +3,7 @@
 
 #[derive(Clone, Copy, Debug)]
 pub struct Family {
-    /// Without the prefix, in upper or lower case.
+    /// The family's name without the prefix, in upper or lower case.
     name: &'static str,
     labels: &'static [&'static str],
     help: &'static str,

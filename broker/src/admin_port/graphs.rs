@@ -31,7 +31,7 @@ const SLOTS_PER_MINUTE: u64 = 60_000 / SLOT_MS;
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct GraphsQuery {
-    /// Defaults to all available data.
+    /// Time span in minutes. Defaults to all available data.
     minutes: Option<u64>,
     topic: String,
     /// A queue of `topic`.
@@ -178,7 +178,7 @@ impl Lines {
         time_series: &TimeSeries,
     ) -> Line<Rates> {
         let first = series.iter().next().map_or(Slot::MAX, |(slot, _)| *slot);
-        // Reports leave out idle topics.
+        // The health reports omit idle topics, so a missing data point can mean zero traffic.
         let idle = |slot| {
             time_series.cluster().at(slot).filter(|_| slot > first).map(|_| Traffic::default())
         };
@@ -218,7 +218,7 @@ fn moments(time_series: &TimeSeries, slots: &Range<Slot>, only: Option<Core>) ->
 
 #[derive(Deserialize, JsonSchema)]
 pub struct MomentQuery {
-    /// In ms since the Unix epoch.
+    /// A time in ms since the Unix epoch.
     time: u64,
 }
 

@@ -95,7 +95,7 @@ pub struct GroupView {
     page: Page<PartitionLag>,
     lag: u64,
     lag_seconds: u64,
-    /// Partitions whose records the lag leaves out.
+    /// Number of partitions whose records are not included in the lag.
     unknown_partitions: usize,
     topics: Vec<String>,
     actions: Actions,

@@ -1,5 +1,5 @@
-//! Guards against DNS rebinding. A hostile page can point its own name at this port, and the browser then lets it read
-//! the responses. Such a request carries the hostile name in its `Host` header.
+//! Guards against DNS rebinding. A hostile page can point its own name at this port, and the browser then lets the page
+//! read the responses. Such a request carries the hostile name in its `Host` header.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::stream::Stream;
 
-/// Leaves room for the largest token in an `Authorization` header.
+/// Maximum size of the request line and headers. Leaves room for the largest token in an `Authorization` header.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const BODY_BYTES_MAX: usize = 64 << 10;
 const HEADERS_MAX: usize = 100;
@@ -50,7 +50,7 @@ pub enum HttpError {
     LoginPaused,
     #[error("the request could come from a foreign web page: {0}")]
     Forged(&'static str),
-    /// The message names the principal and the missing permission.
+    /// The request was denied. The message names the principal and the missing permission.
     #[error("{0}")]
     Denied(String),
     #[error("this console is read-only, because `admin.read_only` is set")]
@@ -88,7 +88,7 @@ pub enum Method {
     Post,
 }
 
-/// Does not implement `Debug`, because the headers and body contain secrets.
+/// An HTTP request. Does not implement `Debug`, because the headers and body contain secrets.
 pub struct Request {
     pub method: Method,
     /// Address of the browser or scraper.
@@ -96,7 +96,7 @@ pub struct Request {
     pub path: String,
     /// The query string, still URL-encoded.
     pub query: String,
-    /// Keyed by lowercase name. If a header is repeated, the last value wins.
+    /// The headers, keyed by lowercase name. If a header is repeated, the last value wins.
     headers: BTreeMap<String, String>,
     pub body: Vec<u8>,
 }
@@ -167,7 +167,7 @@ impl Request {
         self.headers.get(name).map(String::as_str)
     }
 
-    /// Browsers always send a host. Simple probes may not.
+    /// The `Host` header. Browsers always send it, but simple probes may not.
     pub fn host(&self) -> &str {
         self.header("host").unwrap_or("localhost")
     }
@@ -178,13 +178,13 @@ impl Request {
         pairs.find(|(found, _)| *found == name).map(|(_, value)| value)
     }
 
-    /// The error omits the parser's message, which could quote a password.
+    /// Parses the body as JSON. The error omits the parser's message, which could quote a password.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T> {
         serde_json::from_slice(&self.body).map_err(|_| HttpError::Malformed)
     }
 }
 
-/// Does not implement `Debug`, because it may set a session cookie.
+/// An HTTP response. Does not implement `Debug`, because the response may set a session cookie.
 pub struct Response {
     status: u16,
     content_type: &'static str,

@@ -39,7 +39,8 @@ pub struct Logins {
     audit: Arc<AuditLog>,
     keyring: Arc<Keyring>,
     sessions: Mutex<Sessions>,
-    /// Locked during each verification, so that parallel guesses cannot bypass the throttle.
+    /// Tracks failed logins. The lock is held during each verification, so that parallel guesses cannot bypass the
+    /// throttle.
     throttle: Mutex<FailedLogins>,
     /// Reference time for the throttle's timestamps.
     started_at: Instant,
@@ -101,8 +102,8 @@ impl Logins {
         Ok(set_cookie(request, "", 0, is_https))
     }
 
-    /// Identifies the sender of a request by its cookie, or else by `Authorization`. If it has neither, `view` is not
-    /// called.
+    /// Identifies the sender of a request by its cookie, or else by `Authorization`. If the request has neither, `view`
+    /// is not called.
     pub fn identify(
         &self,
         request: &Request,
@@ -233,7 +234,7 @@ fn actor(address: IpAddr, principal: Option<&Principal>, mechanism: &'static str
 /// Accepts a change that comes from the console's own page or from a script. `token` is the token of the request's
 /// session.
 pub fn check_change(request: &Request, token: Option<&SecretString>) -> Result<()> {
-    // Browsers send `Origin` with every POST, so a request without it and without a session comes from a script.
+    // Browsers send `Origin` with every POST, so a request with neither that header nor a session comes from a script.
     if token.is_none() && request.header("origin").is_none() {
         return check_media_type(request);
     }

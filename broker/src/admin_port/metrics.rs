@@ -39,7 +39,8 @@ pub fn page(site: &Arc<Site>) -> Result<String, HttpError> {
         write_audit(&mut page, site.monitor.audit().counts());
     }
     let (shards, usage) = (results.shards.clone(), Usage::copy(&results));
-    // The scan over all partitions must not delay the health evaluation or the probes.
+    // Release the results first, because the scan over all partitions must not delay the health evaluation or the
+    // probes.
     drop(results);
     usage.write(&mut page, site.settings.series_max as usize);
     shard_metrics::write(&mut page, &shard_status(&shards)?);
@@ -95,7 +96,7 @@ fn write_pools(page: &mut Exposition, results: &Results) {
 
 fn write_disk_quotas(page: &mut Exposition, results: &Results) {
     // Skip these families if there are no disk quotas. Otherwise the page would declare families without any series,
-    // and they would be missing in Prometheus.
+    // and those families would be missing in Prometheus.
     if results.view.access().disk_quotas().next().is_none() {
         return;
     }

@@ -31,7 +31,7 @@ use super::viewer::Viewer;
 const SHARD_TOPICS_MAX: usize = 3;
 
 results! {
-    /// Per second.
+    /// Traffic rates per second.
     struct Rates(traffic: Traffic) {
         records_in: u64 = traffic.records_in,
         bytes_in: u64 = traffic.bytes_in,
@@ -116,7 +116,7 @@ pub struct BrokerRow {
     rates: Option<Rates>,
     disks: Vec<DiskRow>,
     shards: usize,
-    /// In shard order.
+    /// The usage of each shard, in shard order.
     shard_uses: Vec<ShardUse>,
     /// The utilization of each shard in percent, for each of the last few seconds.
     busy: Vec<Option<Vec<u8>>>,

@@ -32,7 +32,7 @@ results! {
         queue: String = queue.into(),
         #[serde(flatten)]
         jobs: JobCounts = JobCounts::of(partitions),
-        /// Null if the user may not see it, and empty if the queue has none.
+        /// The queue's dead-letter topic. Null if the user may not see it, and empty if the queue has none.
         dead_letter_topic: Option<String> =
             partitions.first().and_then(|status| Some(status.settings.as_ref()?.dead_letter_topic.clone())),
     }
@@ -69,13 +69,14 @@ results! {
 /// The queues of some topics.
 #[derive(Debug, Default)]
 pub struct QueueList {
-    /// Sorted by how long the next record has been due, then by the number of waiting records, both descending.
+    /// The queues, sorted by how long the next record has been due, then by the number of waiting records, both
+    /// descending.
     pub queues: Vec<QueueSum>,
     /// The topics for which no response arrived in time.
     pub unknown_topics: Vec<String>,
 }
 
-/// Names of those topics that still exist, sorted.
+/// Returns the sorted names of the given topics, skipping any that no longer exist.
 pub fn topic_names<'a>(
     results: &Results,
     ids: impl IntoIterator<Item = &'a TopicId>,
@@ -109,7 +110,7 @@ impl QueueList {
 
 impl QueueSum {
     pub fn load(admin: &Admin, topic: &str, queue: &str) -> Result<Self, Error> {
-        // The leaders count the delayed jobs only if the request asks for jobs, so ask for one.
+        // The leaders count the delayed jobs only if the request asks for jobs, so ask for one job.
         Ok(Self::of(topic, queue, &admin.describe_queue(topic, queue, 1)?))
     }
 }

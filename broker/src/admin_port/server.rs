@@ -19,15 +19,16 @@ use super::login::Logins;
 use super::stream::Stream;
 use super::{Site, sampler};
 
-/// At this limit, a new connection closes an old one, so that idle sockets cannot lock out the probes.
+/// At this limit, accepting a new connection closes an old one, so that idle sockets cannot lock out the probes.
 const CONNECTIONS_MAX: usize = 32;
-/// The thread of a closed connection may still be waiting for the cluster.
+/// There may be more threads than connections, because the thread of a closed connection may still be waiting for the
+/// cluster.
 const THREADS_MAX: usize = 2 * CONNECTIONS_MAX;
 /// Leaves threads for the probes while one host floods the port.
 const THREADS_PER_NETWORK_MAX: usize = THREADS_MAX - 16;
 const AUTO_PORT_DISTANCE: u16 = 2_000;
 
-/// Dropping it closes the port.
+/// The open admin port. Dropping this value closes the port.
 #[derive(Debug)]
 pub struct AdminPort {
     pub address: SocketAddr,
@@ -94,7 +95,8 @@ pub fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<thread::JoinHan
 /// The thread of one connection.
 struct Worker {
     network: Network,
-    /// The thread owns the socket. Empty after the connection was closed to make room.
+    /// A weak reference, because the thread owns the socket. Empty after the connection was closed to make room for
+    /// another.
     socket: Weak<TcpStream>,
     thread: thread::JoinHandle<()>,
 }
@@ -105,7 +107,7 @@ impl Worker {
     }
 }
 
-/// If the connection limit is reached, closes the oldest connection of the network that has the most.
+/// If the connection limit is reached, closes the oldest connection of the network that has the most connections.
 fn make_room(workers: &mut [Worker]) {
     let open: Vec<Network> =
         workers.iter().filter(|worker| worker.is_open()).map(|worker| worker.network).collect();
@@ -123,7 +125,7 @@ fn make_room(workers: &mut [Worker]) {
 }
 
 fn accept_loop(listener: &TcpListener, site: &Arc<Site>, keyring: Option<&Arc<Keyring>>) {
-    // Oldest first.
+    // The workers, oldest first.
     let mut workers: Vec<Worker> = Vec::new();
     loop {
         let accepted = listener.accept();

@@ -76,7 +76,8 @@ impl Sessions {
         self.by_key.remove(&key);
     }
 
-    /// Removes the oldest of the counted sessions if they have reached their limit.
+    /// Removes the oldest session that matches `is_counted`, if the number of matching sessions has reached
+    /// `count_max`.
     fn make_room(&mut self, count_max: usize, is_counted: impl Fn(&Session) -> bool) {
         let counted = || self.by_key.iter().filter(|(_, session)| is_counted(session));
         let oldest = counted().min_by_key(|(_, session)| session.opened_at).map(|(key, _)| *key);

@@ -30,12 +30,12 @@ pub struct Site {
     /// The `max.message.bytes` for topics that do not set it. None means the built-in default.
     pub default_message_bytes_max: Option<u32>,
     pub monitor: Arc<Monitor>,
-    /// None if the cluster has no key.
+    /// The login state. `None` if the cluster has no key.
     pub logins: Option<Logins>,
     pub clients: Clients,
     pub scans: Scans,
     pub time_series: Mutex<TimeSeries>,
-    // All viewers share the caches, so the broker loads them under its own identity and filters each response.
+    // All viewers share the caches, so the broker fills the caches under its own identity and filters each response.
     pub topic_bytes: Cached<BTreeMap<TopicId, u64>>,
     pub group_list: Cached<Vec<RankedGroup>>,
     pub queue_list: Cached<QueueList>,
@@ -75,7 +75,8 @@ impl Site {
         self.monitor.current_view().or_else(|_| Ok(Arc::clone(&self.monitor.results()?.view)))
     }
 
-    /// Check the viewer's permissions first, because the error reveals whether a topic exists.
+    /// Looks up a topic. The caller must check the viewer's permissions first, because the error reveals whether the
+    /// topic exists.
     pub fn topic(&self, name: &str) -> Result<Arc<Topic>> {
         match self.view()?.topic(name) {
             Some(topic) => Ok(Arc::clone(topic)),

@@ -51,7 +51,7 @@ impl<'a> Stream<'a> {
         Some(Self::Tls(Box::new(stream)))
     }
 
-    /// A connection that is sent a response before it has sent anything.
+    /// Wraps a socket without TLS, so that a response can be sent before the client has sent anything.
     pub fn plain(socket: &'a TcpStream) -> Self {
         Self::Plain(TimedSocket::new(socket, READ_TIME_MAX))
     }
@@ -115,7 +115,7 @@ impl<'a> TimedSocket<'a> {
         self.within_deadline(TcpStream::set_read_timeout, |socket| socket.peek(bytes))
     }
 
-    /// Runs a system call with the remaining time as its timeout, and retries it if a signal interrupts it.
+    /// Runs a system call with the remaining time as its timeout, and retries the call if a signal interrupts it.
     fn within_deadline(
         &self,
         set_timeout: fn(&TcpStream, Option<Duration>) -> io::Result<()>,

@@ -34,7 +34,7 @@ pub type QueueName = (TopicId, Box<str>);
 /// The work of one core or of all cores, in one slot. Rates are per second.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, schemars::JsonSchema)]
 pub struct Load {
-    /// When aggregated over all cores, this is the value of the busiest one.
+    /// CPU utilization in percent. When aggregated over all cores, this is the value of the busiest core.
     pub busy_percent: u64,
     pub records_in: u64,
     pub bytes_in: u64,
@@ -122,8 +122,8 @@ impl<Name: Ord + Clone, T: Weighted> Busiest<Name, T> {
         all.into_iter().map(|(name, tracked)| (name, &tracked.series))
     }
 
-    /// A new name evicts the least busy one only if it has twice its weight. Otherwise, names with the same load would
-    /// keep replacing each other, and none would build up a time series.
+    /// Adds the data points of a slot. A new name evicts the least busy name only if the new name has twice the weight.
+    /// Otherwise, names with the same load would keep replacing each other, and none would build up a time series.
     fn push(&mut self, slot: Slot, mut points: BTreeMap<Name, T>) {
         self.0.retain(|name, tracked| {
             let point = points.remove(name);
@@ -275,7 +275,7 @@ impl TimeSeries {
         self.cores.get(&core)
     }
 
-    /// An idle topic has no data point.
+    /// The traffic series of the topics. An idle topic has no data point.
     pub fn topics(&self) -> &Busiest<TopicId, Traffic> {
         &self.topics
     }

@@ -37,7 +37,7 @@ results! {
     struct TopicRow(topic: &Topic, view: &View, usage: &Usage) {
         #[serde(flatten)]
         topic: topic::Topic = settings_of(topic, view),
-        /// Sum over all reachable replicas, excluding deleted records. Null if unknown or hidden.
+        /// Size summed over all reachable replicas, excluding deleted records. Null if unknown or hidden.
         live_bytes: Option<u64> = usage.size(topic),
         rates: Option<Rates> = usage.rates(topic).map(Rates::of),
         /// `retention_ms`, formatted the way it would be entered.
@@ -56,7 +56,7 @@ results! {
     struct TopicView(site: &Site, topic: &Topic, row: TopicRow, has_quorum: bool, actions: Actions) {
         #[serde(flatten)]
         row: TopicRow,
-        /// The defaults of the main configs, and of those that are set.
+        /// The default values of the main configs, and of all configs that are set.
         config_defaults: BTreeMap<&'static str, String> = ConfigKey::all()
             .filter(|key| MAIN_CONFIGS.contains(&key.name()) || topic.configs.get(*key).is_some())
             .map(|key| (key.name(), default_of(site, key)))

@@ -34,7 +34,7 @@ pub fn list(
 ) -> Result<Page<TransactionRow>, HttpError> {
     site.require_quorum()?;
     let view = site.view()?;
-    // Querying would create the internal topic.
+    // Skip the query if the internal transactions topic does not exist, because the query would create it.
     let mut all = match view.topic(TRANSACTIONS_TOPIC) {
         Some(_) => site.clients.open_for(viewer)?.admin.list_transactions(true)?,
         None => Vec::new(),

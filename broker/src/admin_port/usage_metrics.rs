@@ -1,7 +1,7 @@
 //! Exports traffic and size by topic, partition and lane, and the lag of replicas.
 //!
-//! At most `admin.series_max` of each kind are exported: those with the most bytes transferred and stored. That order
-//! changes slowly, so the series are stable.
+//! At most `admin.series_max` items of each kind are exported: those with the most bytes transferred and stored. That
+//! order changes slowly, so the series are stable.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ struct Used {
 
 /// The metric families for one kind of subject, such as topics.
 struct Kind {
-    /// In the order of [`COLUMNS`].
+    /// The metric families, in the order of [`COLUMNS`].
     columns: [Family; 4],
     omitted: Family,
 }

@@ -24,7 +24,7 @@ results! {
         principal: String = name.into(),
         has_password: bool = user.has_password,
         roles: Vec<String> = user.roles.clone(),
-        /// Null if the viewer may not see them.
+        /// The user's quotas. Null if the viewer may not see them.
         quotas: Option<Vec<ListedQuota>> = quotas.map(|all| quotas_of(name, all)),
     }
 }

@@ -25,7 +25,7 @@ results! {
         name: String = rule.pattern.name().into(),
         /// Whether the rule applies to all names that begin with `name`.
         prefixed: bool = matches!(rule.pattern, Pattern::Prefixed(_)),
-        /// Null means any host.
+        /// The client host that the rule applies to. Null means any host.
         host: Option<String> = rule.host.map(|host| host.to_string()),
     }
 }
@@ -56,7 +56,7 @@ impl Operation for ListUsers {
 input! {
     /// List the ACL rules.
     pub struct ListRules {
-        /// Only the rules that apply to this principal: its own, those of its roles, and those for everyone.
+        /// List only the rules that apply to this principal: its own, those of its roles, and those for everyone.
         pub principal: Option<String>,
     }
 }

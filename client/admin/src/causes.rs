@@ -9,7 +9,7 @@ use corelog::{BrokerId, Disturbance, SlowOutcome, SlowRequest, StageTimes};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-/// A faster request never counts as slow.
+/// A request that takes less time than this never counts as slow.
 const SLOW_US_MIN: u64 = 2_000;
 /// Causes with a smaller share are not worth the operator's attention.
 pub const SHARE_MIN: f64 = 0.05;

@@ -11,7 +11,7 @@ input! {
     ///
     /// Each broker lists at most 500. A client has a connection to each shard that it uses.
     pub struct ListClients {
-        /// Only connections whose address, account, name or software contains this text.
+        /// List only connections whose address, account, name or software contains this text.
         filter: Option<String>,
     }
 }
@@ -22,7 +22,7 @@ input! {
     /// An account is a user or, without a login, an application at an address. At most 100 are listed.
     #[derive(Default)]
     pub struct ListAccounts {
-        /// Only accounts whose name contains this text, or that have a connection that matches it.
+        /// List only accounts whose name contains this text, or that have a matching connection.
         filter: Option<String>,
     }
 }
@@ -31,8 +31,8 @@ results! {
     /// One account's resource usage across all brokers.
     struct Account(used: AccountUse) {
         account: String = used.account,
-        /// Percentage of the account's share in use, for the resource and shard where it is highest. At 100, its
-        /// requests wait or are refused.
+        /// Percentage of the account's share in use, for the resource and shard where that percentage is highest. At
+        /// 100, the account's requests wait or are refused.
         share_percent: u8 = used.share_percent,
         /// Estimated CPU usage over the last few seconds. 100 is one core.
         work_percent: u32 = used.work_percent,

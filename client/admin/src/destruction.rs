@@ -1,5 +1,5 @@
 //! The rule for destructive changes: a change that removes records, jobs, committed offsets or replicas reports how
-//! many, and runs only with consent.
+//! many it removes, and runs only with consent.
 //!
 //! The rule applies even if the count is 0, because records may arrive a moment later, and a script that works on an
 //! empty cluster should also work on a full one.
@@ -35,7 +35,7 @@ pub struct Preview {
 pub struct Loss {
     /// Upper bound of the loss at this moment. Null if it is unknown.
     pub count: Option<u64>,
-    /// What is counted, such as `records`, `jobs` or `copies`.
+    /// The unit of the count, such as `records`, `jobs` or `copies`.
     pub unit: &'static str,
     /// A one-sentence description of the loss.
     pub text: String,
@@ -112,7 +112,8 @@ impl fmt::Display for Preview {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let losses = self.destroys.iter().map(|loss| &loss.text);
         let sentences = self.refusal.iter().chain(losses).chain(&self.notes);
-        // Names are chosen by clients, so they must not be able to send control sequences to the operator's terminal.
+        // Clients choose the names, and must not be able to use a name to send control sequences to the operator's
+        // terminal.
         let lines: Vec<_> =
             sentences.map(|text| text.replace(crate::shell::is_deceptive, "?")).collect();
         formatter.write_str(&lines.join("\n"))

@@ -28,7 +28,7 @@ pub struct ShardFigures {
     pub memory_budget_bytes: u64,
     /// The pool for which the shard is reserved.
     pub pool: Option<String>,
-    /// Sorted by bytes, highest first.
+    /// The shard's topics, sorted by bytes, highest first.
     pub topics: Vec<TopicFigures>,
 }
 

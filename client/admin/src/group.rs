@@ -66,7 +66,7 @@ results! {
         kind: &'static str = if is_kafka { "kafka" } else { "native" },
     }
 
-    /// A record at which several members in a row were removed from the group.
+    /// A record at which the group is stuck: several members in a row were removed from the group at this record.
     struct Standstill(at: GroupStandstill) {
         topic: String = at.topic,
         partition: u32 = at.index,
@@ -398,7 +398,8 @@ input! {
         /// Select the group with this name.
         #[arg(long, group = "filter")]
         group: Option<String>,
-        /// Keep the groups, and delete only their offsets for this topic. They may have members that read other topics.
+        /// Keep the groups, and delete only their offsets for this topic. The groups may have members that read other
+        /// topics.
         #[arg(long)]
         pub topic: Option<String>,
     }
@@ -455,7 +456,7 @@ impl Operation for PruneGroups {
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
         let plan = self.plan(session)?;
-        // The plan is sorted by name, and so are the kept groups.
+        // The plan and the list of kept groups are both sorted by name.
         let kept = session.admin.prune_groups(&plan)?;
         let names = plan.into_iter().map(|request| request.group);
         let pruned = names.filter(|name| kept.binary_search(name).is_err()).collect();

@@ -56,7 +56,7 @@ pub trait Change: Operation {
 pub enum Error {
     #[error(transparent)]
     Cluster(#[from] corelog::Error),
-    /// A change that processes the partitions one by one failed partway through.
+    /// A change that processes the partitions one by one has failed partway through.
     #[error("{0}. Earlier partitions may be done: repeat the operation")]
     PartlyDone(corelog::Error),
     #[error("not confirmed, so nothing was changed")]

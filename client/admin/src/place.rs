@@ -54,7 +54,7 @@ pub(crate) fn parse_place(text: &str) -> Result<Place, String> {
     if let Some(time) = text.strip_prefix("time:") {
         return time_of(time).map(Place::Time);
     }
-    // A bare number is an offset, since users try that first.
+    // A bare number is parsed as an offset, since that is what users try first.
     match text.parse() {
         Ok(offset) => Ok(Place::Offset(offset)),
         Err(_) => Err("use beginning, end, offset:42, time:2026-01-31T12:00:00Z or \

@@ -11,14 +11,14 @@ input! {
     pub struct Produce {
         /// Topic to send to. It must exist.
         topic: String,
-        /// By default, the partition is chosen by hashing the key.
+        /// Partition to send to. By default, it is chosen by hashing the key.
         #[arg(long)]
         partition: Option<u32>,
         #[arg(skip)]
         key: Option<String>,
-        /// Null is a tombstone.
+        /// The record's value. Null is a tombstone.
         #[arg(skip)]
-        // A forgotten value must not delete a key, so the field is required.
+        // The field is required, so that omitting the value by mistake cannot delete a key.
         #[serde(deserialize_with = "Option::deserialize")]
         #[schemars(with = "String", extend("type" = ["string", "null"]))]
         value: Option<String>,

@@ -89,14 +89,14 @@ results! {
 
     struct QueueSettings(settings: queue::QueueSettings) {
         lease_ms: u32 = settings.lease_ms,
-        /// 0 means unlimited.
+        /// Maximum number of deliveries of a job. 0 means unlimited.
         deliveries_max: u32 = settings.deliveries_max,
         leases_max: u32 = settings.leases_max,
         backoff_ms: u32 = settings.backoff_ms,
         backoff_ms_max: u32 = settings.backoff_ms_max,
         delay_ms: u32 = settings.delay_ms,
         order_by_key: bool = settings.order_by_key,
-        /// Empty if there is none.
+        /// The topic for rejected jobs. Empty if there is none.
         dead_letter_topic: String = settings.dead_letter_topic,
         window_bytes: u32 = settings.window_bytes,
     }
@@ -106,14 +106,15 @@ results! {
         #[serde(flatten)]
         jobs: JobCounts = JobCounts::of(std::slice::from_ref(status)),
         unreadable: u64 = status.unreadable,
-        /// Waiting jobs that the leader has not read yet, so it does not know whether they are delayed.
+        /// Number of waiting jobs that the leader has not read yet. The leader does not know whether these jobs are
+        /// delayed.
         uncounted: u64 = status.uncounted,
         out_of_memory: bool = status.is_out_of_memory,
     }
 
     /// The jobs of one or more partitions, by state.
     struct JobCounts(all: &[QueueStatus]) {
-        /// Never delivered, and not known to be delayed.
+        /// Jobs that were never delivered, and are not known to be delayed.
         waiting: u64 = sum(all, |status| status.waiting.saturating_sub(status.delayed)),
         delayed: u64 = sum(all, |status| status.delayed),
         leased: u64 = sum(all, |status| status.leased),
@@ -201,7 +202,7 @@ pub struct Settings {
     /// Upper bound of the backoff. Default 1m.
     #[arg(long, value_name = "TIME")]
     backoff_max: Option<ShortSpan>,
-    /// Delay for jobs that are sent without one.
+    /// Default delay, for jobs that are sent without a delay of their own.
     #[arg(long, value_name = "TIME")]
     delay: Option<ShortSpan>,
     /// Deliver jobs with the same key one at a time.
@@ -418,7 +419,7 @@ impl Change for CancelJobs {
 }
 
 input! {
-    /// Cancel all unfinished jobs. Other queues of the topic keep theirs.
+    /// Cancel all unfinished jobs. Other queues of the topic keep their jobs.
     pub struct PurgeQueue {
         #[command(flatten)]
         #[serde(flatten)]
@@ -451,24 +452,24 @@ impl Change for PurgeQueue {
 }
 
 input! {
-    /// Send a queue's dead letters back to it: all of them, or those that meet the given conditions. Each is sent back
-    /// once.
+    /// Send a queue's dead letters back to the queue: all of them, or those that meet the given conditions. Each dead
+    /// letter is sent back once.
     pub struct RedriveJobs {
         #[command(flatten)]
         #[serde(flatten)]
         pub name: Name,
-        /// Only these records of the dead-letter topic, as shown by
+        /// Send back only these records of the dead-letter topic, as shown by
         /// `consume TOPIC.dead --with partition,offset,headers`.
         #[arg(value_name = "PARTITION:OFFSET")]
         #[serde(default, deserialize_with = "non_empty")]
         letters: Vec<JobPlace>,
-        /// Only jobs that were dead-lettered at this time or later, as in 2026-01-31T12:00:00Z or -2h.
+        /// Send back only jobs that were dead-lettered at this time or later, as in 2026-01-31T12:00:00Z or -2h.
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         since: Option<Time>,
-        /// Only jobs that were dead-lettered before this time.
+        /// Send back only jobs that were dead-lettered before this time.
         #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
         until: Option<Time>,
-        /// Only jobs whose reason contains this text.
+        /// Send back only jobs whose reason contains this text.
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     }

@@ -21,7 +21,7 @@ results! {
         topic: Option<String> = quota.entity.topics().map(ToString::to_string),
         quota: &'static str = quota.kind.name(),
         limit: u64 = quota.limit,
-        /// For disk quotas only: the bytes in use, as of a few seconds ago.
+        /// The bytes in use, as of a few seconds ago. Set only for disk quotas.
         #[serde(skip_serializing_if = "Option::is_none")]
         used: Option<u64>,
         #[serde(skip)]
@@ -239,7 +239,8 @@ input! {
 }
 
 impl RemoveQuotas {
-    /// The broker ignores the removal of a missing quota. The name may be mistyped, so that is an error here.
+    /// Finds the quotas to remove, and fails if there are none. The broker would ignore the removal of a missing quota,
+    /// but the name may be mistyped.
     fn find(&self, session: &Session) -> Result<(QuotaEntity, Vec<Quota>)> {
         let is_kind = |name: &str| QuotaKind::ALL.iter().any(|kind| kind.name() == name);
         if let Some(name) = self.quotas.iter().find(|name| !is_kind(name)) {

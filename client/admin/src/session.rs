@@ -121,7 +121,7 @@ impl Session {
     /// Records a problem that does not abort the operation.
     pub(crate) fn warn(&self, text: String) {
         let mut warnings = self.warnings.lock().unwrap_or_else(PoisonError::into_inner);
-        // A preview and its run find the same problems.
+        // Skip duplicate warnings, because the preview of a change and the change itself find the same problems.
         if !warnings.contains(&text) {
             warnings.push(text);
         }

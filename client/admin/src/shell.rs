@@ -33,8 +33,8 @@ pub fn quoted(word: &str) -> String {
         if is_visible(letter) && !matches!(letter, '\'' | '\\' | '!') {
             escaped.push(letter);
         } else if letter == '\0' {
-            // An argument cannot contain this byte. The shell would truncate the word here, so it would name something
-            // else.
+            // An argument cannot contain this byte. The shell would truncate the word here, so the word would name
+            // something else.
             escaped.push_str("<NUL>");
         } else {
             for byte in letter.to_string().bytes() {

@@ -17,7 +17,7 @@ results! {
         open_seconds: Option<i64> = (status.began_ms != 0).then(|| seconds_since(status.began_ms)),
         timeout_ms: u32 = status.timeout_ms,
         lanes: usize = status.partitions.len(),
-        /// A number encoded as a string, because many JSON parsers round numbers above 2^53.
+        /// The producer id, encoded as a string because many JSON parsers round numbers above 2^53.
         producer: String = status.producer.0.to_string(),
         epoch: u16 = status.epoch,
     }
@@ -28,7 +28,7 @@ results! {
         last_sequence: u32 = producer.last_sequence,
         last_append_ms: i64 = producer.last_append_ms,
         idle_seconds: i64 = seconds_since(producer.last_append_ms),
-        /// First offset of its open transaction.
+        /// First offset of the producer's open transaction.
         open_from_offset: Option<u64> = producer.is_open.then_some(producer.first_offset.0),
     }
 }
@@ -102,10 +102,10 @@ input! {
     pub struct AbortTransaction {
         /// The transactional id.
         id: Option<String>,
-        /// Instead of an id: the topic in which the transaction is blocking consumers.
+        /// The topic in which the transaction is blocking consumers. Use this instead of a transactional id.
         #[arg(long)]
         topic: Option<String>,
-        /// The partition of that topic.
+        /// The partition in which the transaction is blocking consumers.
         #[arg(long, value_name = "NUMBER")]
         partition: Option<u32>,
         /// The producer id, as shown by `transaction producers`.
@@ -119,7 +119,7 @@ enum Target<'a> {
     Producer(&'a str, u32, ProducerId),
 }
 
-/// `aborted` and `ended` are false if no transaction was open.
+/// The result of an abort. `aborted` and `ended` are false if no transaction was open.
 #[derive(Debug, Serialize, JsonSchema)]
 #[serde(untagged)]
 pub enum Aborted {
@@ -166,8 +166,8 @@ impl Operation for AbortTransaction {
 
 impl Change for AbortTransaction {
     fn preview(&self, Session { admin, .. }: &Session) -> Result<Preview> {
-        // No broker counts the records of a transaction, so the preview reports the number of lanes or offsets that it
-        // spans instead.
+        // No broker counts the records of a transaction, so the preview reports the number of lanes or offsets that the
+        // transaction spans instead.
         let (is_open, extent) = match self.target()? {
             Target::Id(id) => {
                 let status = admin.describe_transaction(id).map_err(of_id(id))?;

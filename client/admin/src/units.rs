@@ -10,13 +10,13 @@ use crate::place::{Place, Time, parse_place, time_of};
 
 const DAY_SECONDS: u64 = 24 * 3_600;
 
-/// Retention time, ms. 0: unlimited.
+/// Retention time in ms. 0 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Age {
     pub ms: u64,
 }
 
-/// Retention size, bytes. 0: unlimited.
+/// Retention size in bytes. 0 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bytes {
     pub bytes: u64,
@@ -266,12 +266,12 @@ pub fn count(number: u64) -> String {
     text
 }
 
-/// `1 record`, `1,200 records`.
+/// Formats a count with its noun: `1 record`, `1,200 records`.
 pub fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
 }
 
-/// `lane 1`, or `lanes 1, 2`.
+/// Formats a list of ids with their noun: `lane 1`, or `lanes 1, 2`.
 pub fn listed(noun: &str, ids: impl IntoIterator<Item: ToString>) -> String {
     let ids: Vec<String> = ids.into_iter().map(|id| id.to_string()).collect();
     format!("{noun}{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))

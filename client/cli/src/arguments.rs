@@ -128,7 +128,7 @@ pub enum CleanerAction {
     Status,
     /// Stop rewriting segments on all brokers, until `resume` or a broker restart.
     Pause,
-    /// Resume on all brokers.
+    /// Resume the cleaner on all brokers.
     Resume,
 }
 
@@ -153,11 +153,11 @@ pub enum ClusterCommand {
         #[command(flatten)]
         how: OperationOptions,
     },
-    /// Reassign the replicas of a lane to other brokers, or move one to another disk.
+    /// Reassign the replicas of a lane to other brokers, or move one replica to another disk.
     ///
     /// New replicas copy the lane before the old ones are removed. The leader must stay, and a quorum of the new
-    /// replicas must already exist, so replace one at a time. A single-replica lane can move to any broker. To cancel,
-    /// specify the current replicas or disk.
+    /// replicas must already exist, so replace one replica at a time. A single-replica lane can move to any broker. To
+    /// cancel, specify the current replicas or disk.
     Move {
         #[command(flatten)]
         which: LaneSelector,
@@ -183,7 +183,7 @@ pub enum ClusterCommand {
     ///
     /// If interrupted, run it again to continue.
     Replicas {
-        /// 1, 3, 5 or 7.
+        /// The replication factor: 1, 3, 5 or 7.
         #[arg(value_name = "COUNT")]
         count: u8,
         #[command(flatten)]
@@ -191,8 +191,8 @@ pub enum ClusterCommand {
         #[command(flatten)]
         yes: Yes,
     },
-    /// Show or set the rate at which a replica is copied or erased. New records do not count toward it. Also applies to
-    /// copies in progress.
+    /// Show or set the rate at which a replica is copied or erased. New records do not count toward the rate. A new
+    /// rate also applies to copies in progress.
     CopyRate {
         /// Bytes per second for each lane, as in 50MiB. At least 64KiB.
         #[arg(value_name = "SIZE")]
@@ -203,7 +203,7 @@ pub enum ClusterCommand {
     /// Remove the data of all deleted topics from every file now. An erasure that is already running keeps its
     /// progress.
     Erase {
-        /// Only in these lanes, as in 1,4.
+        /// Erase only these lanes, as in 1,4.
         #[arg(long, value_name = "LANES", value_delimiter = ',')]
         lanes: Vec<u32>,
         #[command(flatten)]
@@ -231,13 +231,13 @@ pub enum ClusterCommand {
     /// Remove a broker permanently, whether it is alive or dead, after moving its replicas to other brokers.
     ///
     /// If interrupted, run it again to continue. A broker that has lost its disk does not need to be removed: start it
-    /// with an empty data directory, and it copies its data.
+    /// with an empty data directory, and it copies its data back from the other brokers.
     Remove {
         /// Broker number.
         #[arg(value_name = "BROKER")]
         number: u32,
-        /// Move the replicas to these brokers only. By default, each goes to the broker with the fewest replicas, and
-        /// replicas are spread across racks.
+        /// Move the replicas to these brokers only. By default, each replica goes to the broker with the fewest
+        /// replicas, and replicas are spread across racks.
         #[arg(long, value_name = "BROKERS", value_delimiter = ',')]
         onto: Vec<u32>,
         #[command(flatten)]
@@ -247,13 +247,14 @@ pub enum ClusterCommand {
     },
     /// Do a rolling restart: drain and restart one broker at a time, and wait for the cluster to be healthy in between.
     ///
-    /// If interrupted, it may leave a broker drained: see `corelog cluster undrain`.
+    /// If interrupted, the command may leave a broker drained: see `corelog cluster undrain`.
     Restart {
         /// Numbers of the brokers to restart, in order. Default: all.
         #[arg(value_name = "BROKER")]
         numbers: Vec<u32>,
-        /// Shell command that restarts a broker, as in 'ssh "$BROKER_HOST" systemctl restart corelogd'. It also gets
-        /// BROKER_NUMBER and BROKER_ADDRESS. By default, you are asked to restart each broker by hand.
+        /// Shell command that restarts a broker, as in 'ssh "$BROKER_HOST" systemctl restart corelogd'. The command
+        /// also gets the variables BROKER_NUMBER and BROKER_ADDRESS. By default, you are asked to restart each broker
+        /// by hand.
         #[arg(long, value_name = "COMMAND")]
         run: Option<String>,
         #[command(flatten)]
@@ -271,7 +272,7 @@ pub enum ClusterCommand {
         #[arg(long, value_name = "TIME", default_value = "10m", value_parser = span)]
         patience: Duration,
     },
-    /// Spread replicas and leadership evenly over the brokers and their disks, for example after adding one.
+    /// Spread replicas and leadership evenly over the brokers and their disks, for example after adding a broker.
     ///
     /// If interrupted, run it again to continue.
     Balance {
@@ -282,8 +283,8 @@ pub enum ClusterCommand {
     /// the load.
     #[command(subcommand)]
     Healing(crate::cluster::healing::HealingCommand),
-    /// Allow a drained broker to lead again. Leadership of the lanes that prefer it moves back once it has been caught
-    /// up for 5 s.
+    /// Allow a drained broker to lead again. Once the broker has been caught up for 5 s, it leads its preferred lanes
+    /// again.
     Undrain {
         /// Broker number.
         #[arg(value_name = "BROKER")]
@@ -351,7 +352,7 @@ pub struct Produce {
     /// Text that ends a line, instead of a line feed. Escapes: \t, \n, \r, \0, \xFF.
     #[arg(long, value_name = "TEXT", value_parser = separator, allow_hyphen_values = true)]
     pub delimiter: Option<Text>,
-    /// Send a key or value that equals this text as null. It may be empty.
+    /// Send a key or value that equals this text as null. The text may be empty.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub null_value: Option<Text>,
     /// With --format json, send each record to the partition given in the input.
@@ -392,7 +393,7 @@ pub struct Consume {
     /// Topic to read.
     pub topic: String,
     /// Read as a member of this consumer group: share the partitions, resume from the committed offsets, and commit
-    /// what is printed. --from applies to partitions without a committed offset, and its "end" means the end at the
+    /// what is printed. --from applies to partitions without a committed offset, and "end" then means the end at the
     /// time the group started.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["partitions", "until"])]
     pub group: Option<String>,
@@ -409,7 +410,7 @@ pub struct Consume {
     #[arg(long = "partition", value_name = "NUMBER")]
     pub partitions: Vec<u32>,
     /// Start position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago). A time may
-    /// have any UTC offset, as in +05:30. Without one it is local time.
+    /// have any UTC offset, as in +05:30. A time without an offset is local time.
     #[arg(long, default_value = "beginning", value_name = "PLACE", allow_hyphen_values = true)]
     pub from: Place,
     /// Stop before this position: end (the current one), or any position as for --from.
@@ -427,7 +428,7 @@ pub struct Consume {
     /// Output format. --json implies json.
     #[arg(long, value_enum, default_value_t = Format::Plain)]
     pub format: Format,
-    /// Text to print after each record, instead of a line feed. It may be empty. Escapes: \t, \n, \r, \0, \xFF.
+    /// Text to print after each record, instead of a line feed. The text may be empty. Escapes: \t, \n, \r, \0, \xFF.
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub delimiter: Option<Text>,
     /// Text to print for a null key or value. Default: nothing, the same as for an empty one.
@@ -436,7 +437,8 @@ pub struct Consume {
     /// Fields to print before the value, separated by tabs, with --format plain.
     #[arg(long, value_delimiter = ',', value_name = "FIELDS")]
     pub with: Vec<Field>,
-    /// Also print the records of open and aborted transactions. Without it, a partition ends at its oldest open transaction.
+    /// Also print the records of open and aborted transactions. Without this option, a partition ends at its oldest
+    /// open transaction.
     #[arg(long)]
     pub uncommitted: bool,
 }

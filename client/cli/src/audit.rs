@@ -90,7 +90,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Audit) -> Result<()
 }
 
 impl Audit {
-    /// Prints a line if it passes the filters. Lines from different brokers are not sorted by time, so each is checked.
+    /// Prints a line if it passes the filters. Lines from different brokers are not sorted by time, so every line must
+    /// be checked.
     fn print(&self, output: &mut Output, time_ms: i64, json: &[u8]) -> Result<()> {
         let Ok(line @ Value::Object(_)) = serde_json::from_slice(json) else {
             output.warn(format!("skipping a record of {AUDIT_TOPIC} that is not an audit line"));
@@ -111,7 +112,8 @@ impl Audit {
     }
 }
 
-/// Names come from clients, so control characters are escaped before they reach the terminal.
+/// Formats an audit line as text. Names come from clients, so control characters are escaped before they reach the
+/// terminal.
 fn to_text(line: &Value) -> String {
     let field = |name: &str| line[name].as_str().filter(|text| !text.is_empty());
     let [time, result, principal, address, port, operation] =

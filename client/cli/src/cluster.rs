@@ -28,7 +28,7 @@ use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::operation::Runner;
 use crate::output::{Output, row};
 
-/// The connection and the output of one command. `plan` and `erase` add their commands to it.
+/// The connection and the output of one command. `plan` and `erase` add their commands to this type.
 struct Cluster<'a> {
     output: &'a mut Output,
     admin: &'a Admin,

@@ -106,7 +106,7 @@ impl Context {
     }
 }
 
-/// Loads the profile given by `--profile`. With `--cluster-key`, only its addresses are used.
+/// Loads the profile given by `--profile`. With `--cluster-key`, only the profile's addresses are used.
 pub fn load_profile(
     path: Option<&Path>,
     cluster_key: Option<&Path>,

@@ -1,6 +1,6 @@
-//! Tells the user why a command is waiting, long before it times out: a lost quorum, a refusal, or an advertised
-//! address that does not respond. The command keeps running, because the cause may be temporary. Quick commands finish
-//! before the first check.
+//! Tells the user why a command is waiting, long before the command times out: a lost quorum, a refusal, or an
+//! advertised address that does not respond. The command keeps running, because the cause may be temporary. Quick
+//! commands finish before the first check.
 
 use std::net::TcpStream;
 use std::thread;
@@ -21,7 +21,7 @@ const PATIENCE: Duration = Duration::from_millis(500);
 
 /// Watches the cluster on a separate thread until the process exits.
 pub fn start(context: Context, json: bool) {
-    // The command works without the thread.
+    // Ignore a failure to spawn, because the command works without the diagnosis thread.
     let _ = thread::Builder::new().spawn(move || watch(&context, json));
 }
 

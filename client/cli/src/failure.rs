@@ -11,14 +11,14 @@ use corelog_admin::ErrorKind;
 
 use crate::access::denial_fix;
 
-/// The next step after a lost quorum. Trying again does not help.
+/// The advice after a lost quorum. Retrying the command does not help.
 pub const QUORUM_FIX: &str = "see `corelog cluster status`, and start the missing brokers";
 
-/// The next step without a usable profile.
+/// The advice if there is no usable profile.
 pub const PROFILE_FIX: &str = "set --profile or CORELOG_PROFILE to a file that `corelogd init` or \
     `corelog user add` has written for this cluster, or use --cluster-key";
 
-/// The next step if no address accepts connections.
+/// The advice if no address accepts connections.
 pub const ADDRESS_FIX: &str =
     "start a broker with `corelogd`, or set its address with --broker or CORELOG_BROKER";
 
@@ -31,7 +31,7 @@ const AUTHORITY_FIX: &str = "use a profile or key of this cluster; after a rotat
 const CREDENTIALS_FIX: &str = "an admin, or `corelog --cluster-key FILE`, can see the users with \
     `user list`, and write a new profile with `user rotate NAME`";
 
-/// Shown by `corelog --help`, and listed in the README.
+/// The list of exit codes, as shown by `corelog --help` and in the README.
 pub const EXIT_CODES: &str = "\
 Exit codes:
   0  success, also if the reader of the output has closed the pipe
@@ -76,7 +76,7 @@ pub struct Failure {
     pub what: String,
     /// Advice for the user.
     pub fix: Option<String>,
-    /// The reader has closed the output, which is not an error.
+    /// Whether the failure is only that the reader has closed the output, which is not reported as an error.
     pub is_quiet: bool,
     /// Whether the message needs the cluster's configured address, which `main` adds.
     pub lacks_address: bool,
@@ -120,7 +120,7 @@ impl Failure {
         Self { what: format!("{subject}: {}", self.what), ..self }
     }
 
-    /// Converts the error of an operation. `of_cluster` converts those that the cluster has caused.
+    /// Converts the error of an operation. `of_cluster` converts the errors that the cluster has caused.
     pub fn of_operation(error: corelog_admin::Error, of_cluster: impl Fn(Error) -> Self) -> Self {
         match error {
             corelog_admin::Error::Cluster(error) => of_cluster(error),
@@ -238,7 +238,7 @@ fn exit_of(error: &Error) -> Exit {
     }
 }
 
-/// The next step after an error, if it does not depend on the command.
+/// The advice after an error, if the advice does not depend on the command.
 fn fix_of(error: &Error) -> Option<&'static str> {
     Some(match error {
         Error::FailedPrecondition(_) | Error::NoPlan(_) if exit_of(error) == Exit::NotFound => {
@@ -355,7 +355,7 @@ pub fn warn(json: bool, message: &str) {
         true => serde_json::json!({ "warning": { "message": message } }).to_string(),
         false => format!("corelog: warning: {message}"),
     };
-    // Stderr may be closed.
+    // Ignore write errors, because stderr may be closed.
     let _ = writeln!(io::stderr(), "{line}");
 }
 

@@ -75,10 +75,11 @@ fn run(arguments: Arguments) -> Result<()> {
     };
 
     let is_diagnosed = match command {
-        // A warning would garble the screen.
+        // Skip the diagnosis for `top`, because a warning would garble the screen.
         Command::Top(_) => false,
-        // The diagnosis queries the cluster status, which an application's user is usually not permitted to do. Skip it
-        // if a profile is in use, or the audit log would record a denial for every command that takes a while.
+        // The diagnosis queries the cluster status, which an application's user is usually not permitted to do. Skip
+        // the diagnosis if a profile is in use, or the audit log would record a denial for every command that takes a
+        // while.
         Command::Produce(_) | Command::Consume(_) | Command::Queue { .. } => {
             context.profile.is_none()
         }

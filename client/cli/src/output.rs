@@ -68,7 +68,7 @@ impl Output {
         Ok(self.stdout.write_all(b"\n")?)
     }
 
-    /// Writes a result as JSON, or as its text unless that is empty.
+    /// Writes a result as JSON or as text. An empty text is not printed.
     pub fn result<T: Serialize>(
         &mut self,
         value: &T,
@@ -136,8 +136,8 @@ pub fn table(columns: &[impl AsRef<str>], rows: impl IntoIterator<Item = Vec<Str
     table.trim_fmt()
 }
 
-/// Formats results as a table. `fields` has the JSON names of its columns, separated by spaces. Returns an empty string
-/// if there are no rows.
+/// Formats results as a table. `fields` has the JSON names of the table's columns, separated by spaces. Returns an
+/// empty string if there are no rows.
 pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
     if rows.is_empty() {
         return String::new();

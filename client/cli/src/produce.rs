@@ -38,7 +38,7 @@ pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<
     let producer = client.producer().on_delivery(move |line, outcome| reports.note(line, outcome));
     let mut progress = Progress::new(&input);
     // The process that writes the lines may wait for each acknowledgment before it writes the next one, so one thread
-    // reads while this one prints.
+    // reads while the current thread prints.
     let (lines, reader) = (command.clone(), Arc::clone(&results));
     thread::spawn(move || {
         let send = |record: &Record<'_>, line| producer.send(record, line);

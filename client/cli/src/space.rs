@@ -74,7 +74,7 @@ struct Directory<'a> {
     number: usize,
     path: &'a str,
     space: &'a DirectorySpace,
-    /// Bytes of the files that are not segments of this broker's replicas.
+    /// Total size of the files that are not segments of this broker's replicas.
     other: u64,
 }
 

@@ -80,7 +80,7 @@ fn object(context: &Context, status: &StatusReply) -> Value {
 fn counters(output: &mut Output, status: &StatusReply, prefix: &str) -> Result<()> {
     let mut columns = vec!["COUNTER".to_owned()];
     columns.extend(status.shards.iter().map(|shard| format!(">SHARD {}", shard.shard.0)));
-    // The histogram buckets would double the length of the list.
+    // Hide the histogram buckets unless a prefix is given, because they would double the length of the list.
     let is_shown = |name: &str| !prefix.is_empty() || !name.contains("_le_");
     let rows =
         status.names.iter().enumerate().filter(|(_, name)| is_shown(name)).map(|(at, name)| {

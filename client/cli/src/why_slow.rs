@@ -103,7 +103,7 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
     output.line(&request_table(requests.iter().map(|(broker, request)| (*broker, request))))
 }
 
-/// The causes are useful even without the accounts, so a failure is only a warning.
+/// Looks up the largest accounts. The causes are useful even without the accounts, so a failure is only a warning.
 fn largest_accounts(context: &Context, output: &Output) -> Vec<Account> {
     let listed =
         context.in_session(output, Failure::from, |session| ListAccounts::default().run(session));

@@ -270,7 +270,7 @@ impl<T> Engine<T> {
     }
 
     /// Pauses (true) or resumes an assignment. While paused it is neither fetched nor taken. Its fetched batches are
-    /// kept, unless other assignments need the budget. Discarded ones are fetched again after the pause.
+    /// kept, unless other assignments need the budget. Discarded batches are fetched again after the pause.
     pub fn pause(
         &mut self,
         now: Now,
@@ -313,7 +313,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// For a driver that decompresses the batches of this consumer or member itself.
+    /// The decompression state of a consumer or member, for a driver that decompresses the batches itself.
     pub(crate) fn unpacking(&mut self, consumer: ConsumerId) -> &mut Unpacking {
         &mut self.consumers[consumer].unpacking
     }
@@ -331,7 +331,8 @@ impl<T> Engine<T> {
         self.consumers.unreachable_partition(&self.context, consumer)
     }
 
-    /// Tries this bootstrap address next, since the driver knows that it responds. Does nothing for any other address.
+    /// Tries this bootstrap address next, since the driver knows that the address responds. Does nothing for any other
+    /// address.
     pub fn prefer_address(&mut self, address: std::net::SocketAddr) {
         self.context.addresses.prefer(address);
     }

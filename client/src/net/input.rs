@@ -9,7 +9,7 @@ const READ_BYTES: usize = 256 << 10;
 
 pub(crate) struct Buffers {
     read: Box<[u8]>,
-    /// The decrypted content of `read` under TLS. Grows on first use.
+    /// The plaintext decrypted from `read`, if the connection uses TLS. The buffer grows on first use.
     decrypted: Vec<u8>,
 }
 

@@ -20,8 +20,8 @@ impl<T> Links<'_, T> {
         self.on_connect_progress(link, is_established);
     }
 
-    /// Returns whether the socket has to be read again. `is_closed` is true if the connection has been reported as
-    /// closed.
+    /// Passes the result of a read to the engine. Returns whether the socket has to be read again. `is_closed` is true
+    /// if the connection has been reported as closed.
     pub(crate) fn on_input(&mut self, link: LinkId, input: Input<'_>, is_closed: bool) -> bool {
         if self.sockets.get(link).is_none() {
             return false;
@@ -47,8 +47,8 @@ impl<T> Links<'_, T> {
         false
     }
 
-    /// Passes on the plaintext from a read. It is empty after a partial TLS record, which still shows that the link is
-    /// alive.
+    /// Passes the plaintext of a read to the engine. The plaintext is empty after a partial TLS record, but the read
+    /// still shows that the link is alive.
     fn on_received(&mut self, link: LinkId, bytes: &[u8]) {
         let Some(socket) = self.sockets.get(link) else { return };
         if socket.is_established() {

@@ -14,15 +14,17 @@ use std::time::Duration;
 
 use socket2::{SockRef, TcpKeepalive};
 
-/// The kernel probes an idle connection at this interval, which also keeps it in the tables of NAT gateways.
+/// The kernel probes an idle connection at this interval, which also keeps the connection in the tables of NAT
+/// gateways.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-/// Sets TCP_NODELAY, keep-alive and the user timeout. The connection works without them.
+/// Sets TCP_NODELAY, keep-alive and the user timeout. A failure is only logged, because the connection works without
+/// these options.
 pub(crate) fn set_options(socket: &SockRef<'_>) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
     let set = socket.set_tcp_nodelay(true).and_then(|()| socket.set_tcp_keepalive(&keepalive));
-    // Longer than a request may take, because this timeout also closes a connection that the broker is deliberately
-    // throttling.
+    // The user timeout must be longer than a request may take, because it also closes a connection that the broker is
+    // deliberately throttling.
     #[cfg(target_os = "linux")]
     let set = set.and_then(|()| socket.set_tcp_user_timeout(Some(3 * KEEPALIVE)));
     if let Err(error) = set {

@@ -35,7 +35,7 @@ impl Plaintext {
         self.queue.push_back(bytes);
     }
 
-    /// Fills `slices` with at most `bytes_max` of the next bytes, and returns those that it has filled.
+    /// Fills `slices` with at most `bytes_max` of the next bytes, and returns the filled slices.
     pub(super) fn peek<'a, 'b>(
         &'a self,
         slices: &'b mut [IoSlice<'a>],
@@ -87,7 +87,7 @@ pub(super) struct Ciphertext {
 
 #[derive(Debug)]
 struct EncryptedRecord {
-    /// The end position in [`Ciphertext::bytes`].
+    /// The position in [`Ciphertext::bytes`] at which this TLS record ends.
     end: usize,
     plaintext_bytes: usize,
 }

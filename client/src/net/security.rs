@@ -22,12 +22,13 @@ pub(crate) struct Security {
     connector: Option<Connector>,
     /// The file's text at the last attempt to apply it, so that an unchanged file is not parsed again.
     judged_text: Option<SecretString>,
-    /// The last problem that was logged, since a client may reconnect many times a second.
+    /// The last problem that was logged. It is not logged again, since a client may reconnect many times a second.
     problem: Option<String>,
 }
 
 impl Security {
-    /// Also returns the engine's initial credentials. Fails with `InvalidData` if the profile cannot be used.
+    /// Returns the security state and the engine's initial credentials. Fails with `InvalidData` if the profile cannot
+    /// be used.
     pub(crate) fn new(profile: Profile) -> io::Result<(Self, Option<Credentials>)> {
         let login = profile.login.clone();
         let credentials =

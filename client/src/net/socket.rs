@@ -35,7 +35,7 @@ pub(crate) struct Sockets {
     list: Vec<Socket>,
     registry: Arc<Registry>,
     pub security: Security,
-    /// Links that have failed. To be reported to the engine.
+    /// The links whose failure has yet to be reported to the engine.
     failed: Vec<(LinkId, Failure)>,
 }
 
@@ -109,13 +109,13 @@ impl Sockets {
 #[derive(Debug)]
 pub(crate) struct Socket {
     pub link: LinkId,
-    /// Shared with the reading thread, which does not hold the lock.
+    /// The socket is shared with the reading thread, which does not hold the lock.
     stream: Arc<TcpStream>,
     state: State,
     plaintext: Plaintext,
     /// None if the client does not use TLS.
     ciphertext: Option<Ciphertext>,
-    /// The last write was partial. The next one waits until the socket is writable again.
+    /// Whether the last write was partial. If so, the next write waits until the socket is writable again.
     is_blocked: bool,
 }
 
@@ -156,7 +156,7 @@ impl Socket {
         }
     }
 
-    /// Unblocks writes, or completes the TCP connection. Returns whether this established the link.
+    /// Allows writes to resume, or completes the TCP connection. Returns whether the link has just become established.
     pub(crate) fn on_writable(&mut self) -> io::Result<bool> {
         self.is_blocked = false;
         if self.state != State::Connecting {

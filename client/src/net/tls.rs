@@ -40,7 +40,7 @@ impl Connector {
             roots.add(authority).map_err(|error| invalid(&format!("`authorities`: {error}")))?;
         }
         let mut provider = aws_lc_rs::default_provider();
-        // The fastest one first.
+        // List the fastest cipher suite first.
         provider.cipher_suites = vec![
             cipher_suite::TLS13_AES_128_GCM_SHA256,
             cipher_suite::TLS13_AES_256_GCM_SHA384,
@@ -53,7 +53,7 @@ impl Connector {
         let mut config = match &tls.certificate {
             None => builder.with_no_client_auth(),
             Some(own) => {
-                // The parser's error may quote a line of the key.
+                // Discard the parser's error, because it may quote a line of the key.
                 let key = PrivateKeyDer::from_pem_slice(own.key_pem.expose_secret().as_bytes())
                     .map_err(|_| invalid("`key` is not a private key in PEM format"))?;
                 builder
@@ -64,7 +64,7 @@ impl Connector {
         let has_cluster_key = tls.certificate.as_ref().is_some_and(|own| own.is_of_cluster_key);
         let protocol = if has_cluster_key { ALPN_CLUSTER_KEY } else { ALPN_CLIENT };
         config.alpn_protocols = vec![protocol.to_vec()];
-        // A resumed session would outlive a revoked certificate.
+        // Disable resumption, because a resumed session would outlive a revoked certificate.
         config.resumption = Resumption::disabled();
         Ok(Self { config: Arc::new(config), server_name })
     }

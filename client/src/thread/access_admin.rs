@@ -36,8 +36,8 @@ impl AsyncAdmin {
         self.change_access(&[&[creation][..], edits].concat()).await
     }
 
-    /// Gives a user a new password. The previous one stays valid for `keep_previous`, and then its connections are
-    /// closed. A password from an earlier rotation expires immediately.
+    /// Gives a user a new password. The previous password stays valid for `keep_previous`, and then the connections
+    /// that used it are closed. A password from an earlier rotation expires immediately.
     ///
     /// # Errors
     /// Same as [`Self::change_access`]. The refusal is `UnknownUser` if the user does not exist.
@@ -58,7 +58,7 @@ impl AsyncAdmin {
         self.change_access(&[AccessEdit::SetPassword { name, verifiers, keep_previous_ms }]).await
     }
 
-    /// Deletes a user with its ACL rules, memberships and quotas. The brokers close its connections.
+    /// Deletes a user with its ACL rules, memberships and quotas. The brokers close the user's connections.
     ///
     /// # Errors
     /// Same as [`Self::change_access`]. The refusal is `UnknownUser` or `LastAdmin` if that is the reason.
@@ -111,7 +111,8 @@ impl AsyncAdmin {
         Ok(memberships)
     }
 
-    /// Sets quotas, or replaces their limits. They also apply to open connections, and earlier excess use is forgiven.
+    /// Sets quotas, or replaces their limits. The new limits also apply to open connections, and earlier use above the
+    /// limit no longer counts.
     ///
     /// # Errors
     /// Same as [`Self::change_access`].
@@ -185,7 +186,8 @@ impl AsyncAdmin {
     }
 }
 
-/// Computes a password's verifiers for both mechanisms. Each uses the salt of its entry in `previous`, or a new one.
+/// Computes a password's verifiers for both mechanisms. Each verifier reuses the salt of its mechanism's entry in
+/// `previous`, or gets a new salt if there is no such entry.
 fn verifiers_of(password: &str, previous: &[PasswordInfo]) -> Result<Vec<PasswordVerifier>, Error> {
     if password.is_empty() {
         return Err(invalid("a password must not be empty"));
@@ -206,7 +208,7 @@ fn new_salt() -> Vec<u8> {
     std::iter::repeat_with(seed::fresh).flat_map(u64::to_le_bytes).take(SALT_BYTES).collect()
 }
 
-/// The refusal that the broker would give.
+/// Returns the refusal with which the broker would reject a violation of this rule.
 fn invalid(rule: &str) -> Error {
     Error::Refused(Refusal { message: rule.into(), ..Refusal::new(ErrorCode::InvalidConfig) })
 }

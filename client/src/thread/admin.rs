@@ -329,7 +329,7 @@ impl Admin {
     }
 
     /// Starts the reassignments that may run concurrently with the first step. A plan does not account for running
-    /// reassignments, so each set waits for the previous one to finish.
+    /// reassignments, so this does nothing while any lane is still being reassigned.
     fn begin_companions(&self, steps: &[Operation], status: &ClusterStatusReply) {
         let Some(first @ Operation::Replace { .. }) = steps.first() else { return };
         let mut companions = steps_to_begin(steps, status);

@@ -221,10 +221,7 @@ impl AsyncAdmin {
         self.call(TopicDelete { name: name.to_owned(), timeout_ms: 0 }).await.map(drop)
     }
 
-    /// Returns the first and last offsets of a partition, and the offset of a position in it.
-    ///
-    /// # Errors
-    /// Fails if the broker refuses the request, or no broker can be reached.
+    /// Returns the first and last offsets of a partition, and the offset that corresponds to the given position.
     pub async fn offsets(
         &self,
         topic: &str,

@@ -56,7 +56,7 @@ impl Builder {
     }
 }
 
-/// After this conversion, dropping any handle of this client no longer blocks.
+/// Converts a blocking client. From then on, dropping any of the client's handles no longer blocks.
 impl From<Client> for AsyncClient {
     fn from(client: Client) -> Self {
         client.inner.is_async.store(true, Ordering::Relaxed);
@@ -99,8 +99,8 @@ impl AsyncClient {
         self.client.consumer()
     }
 
-    /// Creates a consumer without a group. Read it as a stream or with [`Consumer::next_batch`]: its iterators, and its
-    /// methods with a timeout, block.
+    /// Creates a consumer without a group. Read it as a stream or with [`Consumer::next_batch`], because its iterators
+    /// and its methods with a timeout block the thread.
     #[must_use]
     pub fn consumer_with(&self, config: ConsumerConfig) -> Consumer {
         self.client.consumer_with(config)
@@ -145,8 +145,8 @@ impl AsyncProducer {
         self.when_accepted(record, || self.try_send(record)).await
     }
 
-    /// Sends a record, and waits until it is stored. For many records, [`send`](Self::send) is faster.
-    /// Canceling the call does not cancel the record: give it a [deadline](Record::deadline).
+    /// Sends a record, and waits until it is stored. For many records, [`send`](Self::send) is faster. Canceling the
+    /// call does not cancel the record. To limit its time in flight, give the record a [deadline](Record::deadline).
     ///
     /// # Errors
     /// If the record was not accepted, or has failed. [`Error::is_definite`] says whether it may still be stored.

@@ -19,8 +19,8 @@ const RESOLUTION: Duration = Duration::from_millis(1);
 /// The waker of a blocked thread.
 struct Blocked {
     woken: Signal<()>,
-    /// Identifies the blocked thread while it is reading the sockets, in which case a waker must also interrupt its
-    /// wait on them.
+    /// Identifies the blocked thread while it is reading the sockets, in which case a waker must also interrupt the
+    /// thread's wait for socket events.
     ///
     /// No wake-up is lost: the thread sets this mark before it checks `woken`, and a waker reads the mark after it sets
     /// `woken`. So either the thread sees the signal, or the waker sees the mark.
@@ -42,7 +42,8 @@ impl Shared {
         until: Option<Instant>,
         future: impl Future<Output = R>,
     ) -> Result<Option<R>, Error> {
-        // Polling may take the lock, which this thread holds.
+        // If this thread is inside an engine step, it already holds the lock, and polling the future may try to take
+        // the lock again.
         if self.is_stepping_here() {
             return Err(Error::WouldDeadlock);
         }

@@ -17,7 +17,7 @@ const PAGE_CELLS: usize = 32;
 /// The result of a batch. Here [`Report::offset`] is the offset of the batch's first record.
 pub(super) type BatchResult = Arc<Result<Report, Failure>>;
 
-/// A reference to one cell. The engine has one and the application another.
+/// A reference to one cell. The engine and the application each hold such a reference.
 #[derive(Clone)]
 pub(super) struct Cell {
     page: Arc<Page>,
@@ -66,7 +66,7 @@ impl CellAllocator {
 }
 
 impl Cell {
-    /// Returns `None` if the client is gone.
+    /// Returns the client that allocated the cell, or `None` if the client is gone.
     pub fn client(&self) -> Option<Arc<Shared>> {
         self.page.client.upgrade()
     }

@@ -109,7 +109,7 @@ impl Shared {
         self.lock().is_stopping = true;
         self.wake();
         if !self.is_io_thread() {
-            // Only a callback that blocks can hold up the IO thread.
+            // Allow extra time for the last callbacks. The wait can only time out if a callback blocks the IO thread.
             let until = until.map(|until| until.max(Instant::now() + LAST_CALLBACKS_MAX));
             self.stopped.wait_until(until).ok_or(Error::DeadlineExceeded { sent: true })?;
             // Waiting consumed the signal, so set it again for the next handle.

@@ -17,7 +17,7 @@ use crate::engine::{AdminReply, ConsumerId, Effects, Engine, Now, RequestId};
 pub struct Completion {
     inner: Arc<Inner>,
     answer: Arc<Signal<Result<AdminReply, Error>>>,
-    /// The worker in which this ack is lingering, if any. The first poll of this future makes the worker send it
+    /// The worker in which this ack is lingering, if any. The first poll of this future makes the worker send the ack
     /// immediately.
     lingers_in: Option<ConsumerId>,
 }
@@ -78,7 +78,7 @@ impl Inner {
         &self,
         requests: impl Future<Output = Result<R, Error>>,
     ) -> Result<R, Error> {
-        // Checked before the first poll, so that a refused call sends no request.
+        // Check this before the first poll, so that a call that must not block sends no request.
         self.shared.check_may_block()?;
         self.shared.block_until(None, requests)?.unwrap_or(Err(Error::Closed))
     }

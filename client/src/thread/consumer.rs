@@ -302,7 +302,7 @@ impl Consumer {
     }
 
     /// Returns a partition that cannot deliver records right now. Returns `None` if waiting is pointless, because the
-    /// client is closed or this is the IO thread.
+    /// client is closed or the caller is the IO thread.
     fn unreachable_partition(&self) -> Option<(Arc<str>, u32)> {
         let partition = self.inner.shared.lock().engine.unreachable_partition(self.id);
         partition.filter(|_| self.inner.shared.may_wait())
@@ -352,8 +352,8 @@ impl Drop for Consumer {
 /// Minimum interval between checks of whether the brokers can be reached.
 const IDLE_CHECK_MIN: Duration = Duration::from_millis(10);
 
-/// Blocking iterator over records. A partition's error is yielded as an item, and the other partitions continue after
-/// it.
+/// Blocking iterator over records. A partition's error is yielded as an item, and the other partitions continue to be
+/// read.
 #[derive(Debug)]
 pub struct Records<C = Consumer> {
     consumer: C,
@@ -371,7 +371,7 @@ impl<C> Records<C> {
 }
 
 impl Records {
-    /// Returns the consumer. Unread records remain available from it.
+    /// Returns the consumer, which still has the unread records.
     #[must_use]
     pub fn into_consumer(self) -> Consumer {
         self.consumer

@@ -85,7 +85,8 @@ pub(super) struct Core {
     pub effects: Effects<Token>,
     sockets: Sockets,
     clock: Clock,
-    /// Host names to resolve. Only timers request lookups, so the IO thread sees them right away.
+    /// Host names to resolve. Lookups are only requested when a timer fires, which happens on the IO thread, so that
+    /// thread sees them right away.
     pub lookups: Vec<String>,
     pub notifications: Notifications,
     pub cells: CellAllocator,
@@ -99,7 +100,7 @@ pub(super) struct Core {
 /// State of the IO thread, as other threads see it.
 #[derive(Debug, Default)]
 pub(super) struct IoState {
-    /// Whether it is asleep or about to sleep.
+    /// Whether the IO thread is asleep or about to sleep.
     pub is_asleep: bool,
     /// When the thread will wake on its own, or `None` if it sleeps until woken.
     pub sleeps_until: Option<Monotonic>,
@@ -128,7 +129,7 @@ impl IoState {
 /// The locked engine, and the time at which the lock was taken.
 pub(super) struct Step<'a> {
     shared: &'a Shared,
-    /// Must be dropped before the lock is released.
+    /// This guard must be dropped before the lock is released.
     held: SteppingGuard<'a>,
     pub core: MutexGuard<'a, Core>,
     pub now: Now,
@@ -175,7 +176,8 @@ impl Shared {
         }
     }
 
-    /// Whether this is the IO thread. A callback runs on it and must not wait for its own client.
+    /// Whether the current thread is the IO thread. Callbacks run on the IO thread, and must not wait for their own
+    /// client.
     pub(super) fn is_io_thread(&self) -> bool {
         self.io_thread.is_this_thread()
     }
@@ -207,7 +209,7 @@ impl Shared {
     }
 
     /// Whether this thread is stepping the engine already. That happens if a `tracing` subscriber, called from inside
-    /// the engine, uses the client. It must not lock the engine again.
+    /// the engine, uses the client. The subscriber must not lock the engine again.
     pub(super) fn is_stepping_here(&self) -> bool {
         self.stepping_thread.is_this_thread()
     }

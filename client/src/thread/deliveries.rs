@@ -44,7 +44,7 @@ pub(super) struct Results {
 
 #[derive(Debug)]
 struct Collected {
-    /// `None` while the record is in flight.
+    /// The result of each record, or `None` while the record is in flight.
     results: Vec<Option<Result<Report, Failure>>>,
     missing: usize,
 }
@@ -66,7 +66,8 @@ impl Deliveries {
     /// If any record was not accepted, or has failed. Inside a callback of the same client, records that are still in
     /// flight have [`Error::WouldDeadlock`].
     pub fn wait(self) -> Result<Vec<Report>, SendAllError> {
-        // A client reports all its records before it shuts down.
+        // If the client is gone, there is nothing to wait for, because a client reports all its records before it shuts
+        // down.
         if !self.results.complete.is_set()
             && let Some(client) = self.client.upgrade()
         {

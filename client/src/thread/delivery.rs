@@ -20,7 +20,7 @@ pub struct Report {
     pub topic: Arc<str>,
     /// Partition number within the topic, starting at 0.
     pub partition: u32,
-    /// `None` at durability level `none`, which has no acknowledgment.
+    /// The record's offset. `None` at durability level `none`, which has no acknowledgment.
     pub offset: Option<Offset>,
     /// Durability level reached, which is at least the one requested.
     pub level: Durability,
@@ -33,7 +33,8 @@ pub struct Report {
 }
 
 /// Handle for a record in flight. Dropping it does not cancel the record, and neither does a timeout around it: use
-/// [`Record::deadline`](crate::Record::deadline). If the handle never returns a failure, the next flush reports it.
+/// [`Record::deadline`](crate::Record::deadline). If the record fails and the handle never returns that failure, the
+/// next flush reports it.
 ///
 /// It is a `Future` for any runtime, and [`wait`](Self::wait) blocks on it.
 ///
@@ -106,7 +107,8 @@ impl Delivery {
     }
 
     fn wait_until(&mut self, until: Option<Instant>) -> Option<Result<Report, Error>> {
-        // A client reports all its records before it shuts down.
+        // If the client is gone, there is nothing to wait for, because a client reports all its records before it shuts
+        // down.
         if !self.is_done()
             && let Some(client) = self.cell.client()
         {
@@ -203,7 +205,8 @@ impl Outcome {
                 tokens
             }
             Self::Failed(Failed { mut tokens, error, topic, .. }) => {
-                // Warn now, because the next flush may be hours away. Outages have their own warning.
+                // If nobody waits for these records, warn now, because the next flush may be hours away. Outages are
+                // logged separately.
                 let is_forgotten = tokens.iter().any(|token| matches!(token, Token::Unreported));
                 let must_warn = is_forgotten && !error.may_retry() && !failures.has_new(&topic);
 

@@ -12,7 +12,7 @@ use crate::{Error, FailedRecords};
 
 type ByTopic = BTreeMap<Arc<str>, FailedRecords>;
 
-/// The failures of one client. Its lock comes last in the lock order.
+/// The failures of one client. The lock around them comes last in the lock order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Failures(Arc<Mutex<State>>);
 

@@ -90,9 +90,9 @@ impl Client {
 }
 
 impl GroupConsumer {
-    /// Sets a callback for assigned, revoked and lost partitions. It runs inside the call that asks for the next
-    /// record. A commit that the callback starts for revoked partitions completes before another member gets them, even
-    /// if it is not awaited.
+    /// Sets a callback for assigned, revoked and lost partitions. The callback runs inside the call that asks for the
+    /// next record. If the callback starts a commit for revoked partitions, that commit completes before another member
+    /// gets the partitions, even if the commit is not awaited.
     #[must_use]
     pub fn on_rebalance(
         mut self,
@@ -160,8 +160,8 @@ impl GroupConsumer {
         self.close_within(timeout)
     }
 
-    /// Makes the last automatic commit, and leaves the group. The callback is not called. If that takes longer than
-    /// `timeout`, the completion fails, and the next member gets the records since the last commit again.
+    /// Makes the last automatic commit and leaves the group, without calling the rebalance callback. If closing takes
+    /// longer than `timeout`, the completion fails, and the next member gets the records since the last commit again.
     pub fn close_within(self, timeout: Duration) -> Completion {
         self.act(|member| member.finish_event());
         self.leave(timeout)
@@ -259,8 +259,8 @@ impl Membership {
     /// Rewinds each partition to its committed offset, so that dropped records and those of an aborted transaction are
     /// returned again.
     ///
-    /// If the outcome of the last commit is unknown, the member rejoins its group. It then gets its partitions with the
-    /// actual offsets once that transaction has ended.
+    /// If the outcome of the last commit is unknown, the member rejoins its group. Once the transaction of that commit
+    /// has ended, the member gets its partitions back, with the offsets that were actually committed.
     pub fn rewind_to_committed(&self) {
         self.act(|member| member.rewind_to_committed());
     }

@@ -32,8 +32,8 @@ pub struct PartitionLag {
     /// there is no committed offset, or if it is beyond the end. `None` if a Kafka client owns the partition and has
     /// committed nothing, because it may have started anywhere.
     pub lag: Option<u64>,
-    /// Time since the first of these records was appended, by the leader's clock. Zero if there is no lag. `None` if
-    /// that record is unreadable, the lag is unknown, or the committed offset is beyond the end.
+    /// Time since the first unread record was appended, by the leader's clock. Zero if there is no lag. `None` if that
+    /// record is unreadable, the lag is unknown, or the committed offset is beyond the end.
     pub lag_time: Option<Duration>,
     /// Number of offsets that retention or a trim deleted before the group read them, since its last reset. Includes
     /// those that no member has encountered yet.
@@ -61,8 +61,8 @@ impl PartitionLag {
         Self { partition, end, stable_end: bounds.stable_end, lag, lag_time, lost }
     }
 
-    /// Whether the committed offset is beyond the end, so that the group would skip the next records. A reset fixes
-    /// that.
+    /// Whether the committed offset is beyond the partition's end, so that the group would skip the next records.
+    /// Resetting the group's offset fixes this.
     #[must_use]
     pub fn is_beyond_end(&self) -> bool {
         Self::position(&self.partition) > self.end

@@ -90,7 +90,7 @@ impl RankedGroup {
 #[derive(Default)]
 struct Lookups {
     answers: BTreeMap<(PartitionId, Offset), PartitionOffsets>,
-    /// Partitions that are not retried, because each attempt may take the full timeout.
+    /// Partitions whose lookup has failed. They are not retried, because each attempt may take the full timeout.
     failed: BTreeSet<PartitionId>,
 }
 

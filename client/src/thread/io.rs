@@ -15,9 +15,9 @@ use crate::engine::{Effect, Event};
 pub(super) struct IoThread {
     shared: Arc<Shared>,
     pending: PendingNotifications,
-    /// Emptied token vectors, on their way back to the engine.
+    /// Emptied token vectors, to be returned to the engine for reuse.
     used: Vec<Vec<Token>>,
-    /// Declared last, so that the thread has released the client by the time this is dropped.
+    /// This field is declared last, so that the thread has already released the client when the field is dropped.
     _stopped: SetOnDrop,
 }
 
@@ -87,7 +87,7 @@ impl IoThread {
         }
         let (wake, now) = (core.engine.next_wake(), now.monotonic);
         core.io.is_asleep = true;
-        // The timer fires only once, so forget its time if that has passed.
+        // The timer fires only once, so clear its expiry time if that time has passed.
         core.io.sleeps_until.take_if(|at| *at <= now);
         match &self.shared.poller.standby {
             Some(standby) => core.io.set_timer(standby, wake, now),

@@ -75,7 +75,7 @@ pub(super) fn find_listener(
     Err(io::Error::new(kind, Unreachable { attempts }))
 }
 
-/// Tries each address of a host name in turn. They share the timeout.
+/// Tries each address of a host name in turn. All attempts share the timeout.
 fn probe(name: &str, timeout: Duration) -> io::Result<SocketAddr> {
     let found = net::resolve(name).map_err(|why| io::Error::new(ErrorKind::NotFound, why))?;
     let mut last = io::Error::new(ErrorKind::NotFound, "the name has no address");

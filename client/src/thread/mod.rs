@@ -238,8 +238,8 @@ impl Builder {
         self
     }
 
-    /// For the admin port: the address of the browser on whose behalf this client acts. Brokers only trust it from a
-    /// client that has the admin port's certificate.
+    /// Sets the address of the browser on whose behalf this client acts. This is used by the admin port, and brokers
+    /// trust the address only from a client that has the admin port's certificate.
     #[must_use]
     #[doc(hidden)]
     pub fn on_behalf_of(mut self, address: IpAddr) -> Self {
@@ -269,7 +269,7 @@ impl Builder {
     }
 
     /// Maximum time that a batch waits for more records. The default of 0 adapts to the load: a lone record is sent
-    /// immediately, and later ones [accumulate](Self::gather) until it is acknowledged, for at most 1 ms.
+    /// immediately, and later ones [accumulate](Self::gather) until the first is acknowledged, for at most 1 ms.
     #[must_use]
     pub fn linger(mut self, linger: Duration) -> Self {
         self.config.producer.linger_nanos = nanos(linger);
@@ -367,7 +367,8 @@ impl Builder {
         self
     }
 
-    /// For Corelog's tests and tools: changes any setting of the engine. These may change in any release.
+    /// Changes any setting of the engine. Intended for Corelog's tests and tools: these settings may change in any
+    /// release.
     #[doc(hidden)]
     #[must_use]
     pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Self {
@@ -442,7 +443,7 @@ impl Builder {
         Err(IoError::new(ErrorKind::InvalidInput, wrong))
     }
 
-    /// `first` is the bootstrap address to try first, in its configured and its resolved form.
+    /// Starts the client. `first` is the bootstrap address to try first, in its configured and its resolved form.
     fn start(
         self,
         security: Security,

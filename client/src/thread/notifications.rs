@@ -18,7 +18,7 @@ pub(super) struct Notifications {
     pub flushes: BTreeMap<FlushId, Arc<Signal<()>>>,
     pub requests: BTreeMap<RequestId, Arc<Signal<Result<AdminReply, Error>>>>,
     pub consumers: BTreeMap<ConsumerId, Arc<Signal<()>>>,
-    /// Tasks that wait for memory budget, and the bytes in use after the last step.
+    /// Tasks that wait for space in the memory budget.
     pub senders: Vec<Weak<Signal<()>>>,
     memory_used: usize,
     /// Callback for when the latency objective is missed or met again.
@@ -42,7 +42,7 @@ pub(super) struct StepResults {
 }
 
 impl StepResults {
-    /// Delivers the results. Returns the ticket to end afterwards, if there is one.
+    /// Delivers the results. Returns their ticket, if they have one, which the caller must then mark as delivered.
     pub(super) fn deliver(self, failures: &Failures) -> Option<Ticket> {
         self.outcomes.into_iter().for_each(|outcome| drop(outcome.report(failures)));
         self.answers.into_iter().for_each(Answer::send);
@@ -97,8 +97,8 @@ impl Notifications {
         !self.outcomes.is_empty()
     }
 
-    /// Takes the results for a thread other than the IO thread. Those with callbacks are left to the IO thread, so that
-    /// callbacks run in order and never inside one another. Returns whether the IO thread must be woken for that.
+    /// Takes the results for a thread other than the IO thread. Results with callbacks are left to the IO thread, so
+    /// that callbacks run in order and are never nested. Also returns whether the IO thread must be woken to run them.
     pub(super) fn take(&mut self) -> (StepResults, bool) {
         let mut outcomes = std::mem::take(&mut self.outcomes);
         let has_callback = outcomes.iter().any(Outcome::has_callback);
@@ -127,7 +127,8 @@ impl Notifications {
         pending.flushes.append(&mut self.tracker.take_completed());
     }
 
-    /// Ends deliveries. Returns the flushes that waited for them, to be signaled outside the lock.
+    /// Marks the results with these tickets as delivered. Returns the flushes that waited for them, which must be
+    /// signaled outside the lock.
     pub(super) fn end(
         &mut self,
         tickets: impl IntoIterator<Item = Ticket>,
@@ -172,7 +173,7 @@ struct DeliveryTracker {
     next: u64,
     /// Tickets in progress. There are only a few: one per delivering thread, plus a few for the IO thread.
     open: Vec<Ticket>,
-    /// Finished flushes, each with the last ticket that it waits for.
+    /// Flushes whose records have all finished, each with the last ticket that the flush still waits for.
     flushes: Vec<(Ticket, Arc<Signal<()>>)>,
 }
 

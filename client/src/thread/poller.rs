@@ -24,9 +24,9 @@ pub(super) struct Poller {
     pub registry: Arc<Registry>,
     /// Interrupts a [`Reader::wait`].
     pub waker: Arc<Waker>,
-    /// What the IO thread sleeps on. `None` on systems other than Linux.
+    /// The epoll instance on which the IO thread sleeps. `None` on systems other than Linux.
     pub standby: Option<Standby>,
-    /// False once all reads must happen on the IO thread.
+    /// Whether blocked callers may borrow the sockets. False once all reads must happen on the IO thread.
     may_lend: AtomicBool,
     is_lent: AtomicBool,
 }
@@ -81,7 +81,8 @@ impl Poller {
         if self.is_lent.swap(true, Ordering::Acquire) {
             return;
         }
-        // The IO thread must not watch while the reader is locked: it would spin on events that it cannot read.
+        // The IO thread must not watch the sockets while the reader is locked, because it would spin on events that it
+        // cannot read.
         standby.watch(false);
         let _loan = Loan(self, standby);
         if let Some(mut reader) = self.reader() {
@@ -103,8 +104,8 @@ impl Drop for Loan<'_> {
 }
 
 impl Reader {
-    /// Waits for events. [`Self::handle_events`] must follow, since each is reported
-    /// only once. `timeout` is rounded up to milliseconds.
+    /// Waits for events. [`Self::handle_events`] must follow, since each event is reported only once. `timeout` is
+    /// rounded up to milliseconds.
     pub fn wait(&mut self, timeout: Option<Duration>) -> io::Result<()> {
         self.poll.poll(&mut self.events, timeout)
     }

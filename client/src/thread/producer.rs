@@ -169,8 +169,8 @@ impl Producer {
         &self,
         callback: impl Fn(u64, Result<&Report, &Error>) + Send + Sync + 'static,
     ) -> CallbackProducer {
-        // Read only on the IO thread from now on. It also runs the callbacks, so slow callbacks slow down the reads,
-        // and results cannot pile up without limit.
+        // From now on, only the IO thread reads the sockets. That thread also runs the callbacks, so slow callbacks
+        // slow down the reads, and results cannot pile up without limit.
         self.inner.shared.poller.stop_lending();
         CallbackProducer { producer: self.clone(), callback: Arc::new(callback) }
     }

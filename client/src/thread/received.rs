@@ -23,7 +23,7 @@ pub type GroupBatch = Received<FetchedBatch>;
 #[must_use = "call `done` after the work, or the group commits nothing from here on"]
 pub struct Received<D> {
     content: D,
-    /// `None` once this is marked done, or if the member does not require that.
+    /// `None` once the record or batch is marked done, or if the member does not require it to be marked.
     hold: Option<Hold>,
     member: ConsumerId,
     client: Weak<Shared>,

@@ -1,8 +1,9 @@
 //! Sends dead letters back to their queue.
 //!
 //! A redrive reads the dead-letter topic through a helper queue named `redrive-…`, which tracks the dead letters that
-//! have already been sent back. It accepts each dead letter that it has sent back. It also accepts dead letters that
-//! match the selection but came from another queue. It releases all others, so that the next redrive sees them again.
+//! have already been sent back. The redrive accepts each dead letter that it has sent back. It also accepts dead
+//! letters that match the selection but came from another queue. It releases all others, so that the next redrive sees
+//! them again.
 
 use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, REASON, TRUNCATED};
 use corelog_protocol::message::{
@@ -21,7 +22,7 @@ use crate::{
 /// Dead letters that a redrive leases at a time.
 const REDRIVE_RECORDS: u32 = 200;
 /// Redelivery delay for a dead letter that was not selected. It must be long enough that the current redrive does not
-/// receive the letter again. The next redrive does not wait for it, but makes the letter due immediately.
+/// receive the letter again. The next redrive does not wait out the delay, but makes the letter due immediately.
 const NOT_CHOSEN_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;
 
 /// The dead letters that [`AsyncAdmin::redrive`] sends back: those that meet all conditions. The default selects all.

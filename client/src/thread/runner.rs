@@ -28,10 +28,10 @@ pub type JobResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 ///   job's dead-letter reason. A handler may also acknowledge the job itself, for example with [`Job::reject`], in
 ///   which case the runner does not.
 /// - A handler that exceeds [`QueueConfig::processing_max`] loses its job, but occupies its concurrency slot until it
-///   returns. [`Job::lease_lost`] tells it when to give up.
+///   returns. [`Job::lease_lost`] tells the handler when to give up.
 /// - The runner waits out outages of any length.
-/// - At shutdown it starts no new jobs, lets the running ones [finish](Self::shutdown_grace), and returns when their
-///   acknowledgments are durable.
+/// - At shutdown, the runner starts no new jobs, lets the running ones [finish](Self::shutdown_grace), and returns when
+///   their acknowledgments are durable.
 ///
 /// ```no_run
 /// # async fn send_mail(_: Option<&[u8]>) -> std::io::Result<()> { Ok(()) }
@@ -61,7 +61,8 @@ struct Running<F> {
 type Task = (Job, Arc<Signal<JobResult>>);
 
 impl Client {
-    /// Prepares a runner for a queue: the name of a topic, or a [`QueueConfig`]. It creates the queue if necessary.
+    /// Prepares a runner for a queue: the name of a topic, or a [`QueueConfig`]. The runner creates the queue if
+    /// necessary.
     pub fn worker(&self, queue: impl Into<QueueConfig>) -> JobRunner {
         JobRunner {
             client: self.clone(),
@@ -137,7 +138,7 @@ impl JobRunner {
         outcome.and(closed)
     }
 
-    /// Fills the free slots with new jobs. Only becomes ready with an error that ends the run.
+    /// Fills the free slots with new jobs. Returns ready only if an error ends the run.
     fn start_jobs<F>(
         &self,
         worker: &QueueWorker,

@@ -1,7 +1,7 @@
-//! What the IO thread sleeps on. The standby is an epoll instance with a timer, a waker and the client's sockets.
+//! The standby, on which the IO thread sleeps: an epoll instance with a timer, a waker and the client's sockets.
 //!
-//! It lets another thread remove the sockets or reset the timer without waking the IO thread. It exists only on Linux.
-//! On other systems, the IO thread sleeps on the sockets directly.
+//! The standby lets another thread remove the sockets or reset the timer without waking the IO thread. It exists only
+//! on Linux. On other systems, the IO thread sleeps on the sockets directly.
 
 #[cfg(target_os = "linux")]
 pub(super) use linux::Standby;
@@ -23,7 +23,7 @@ mod linux {
         timerfd_settime,
     };
 
-    /// The timer, the waker and the sockets.
+    /// Number of event sources: the timer, the waker and the sockets.
     const SOURCES: usize = 3;
 
     /// The IO thread does not care which source woke it.
@@ -39,7 +39,7 @@ mod linux {
     }
 
     impl Standby {
-        /// `sockets` is the epoll instance that holds the sockets.
+        /// Creates the standby. `sockets` is the epoll instance that holds the sockets.
         pub fn new(sockets: &Arc<mio::Registry>) -> io::Result<Option<Self>> {
             let epoll = epoll::create(CreateFlags::CLOEXEC)?;
             let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
@@ -65,7 +65,7 @@ mod linux {
 
         /// Replaces the timer.
         pub fn wake_after(&self, time: Duration) {
-            // A zero duration would disarm the timer.
+            // Use a nonzero duration, because zero would disarm the timer.
             let it_value =
                 Timespec { tv_sec: time.as_secs() as _, tv_nsec: time.subsec_nanos().max(1) as _ };
             let once = Itimerspec { it_value, it_interval: Timespec::default() };

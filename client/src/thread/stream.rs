@@ -10,7 +10,7 @@ use crate::Error;
 use crate::engine::{ConsumedRecord, FetchedBatch};
 
 /// Stream of records, in offset order within each partition. A partition's error is yielded as an item, and the other
-/// partitions continue after it.
+/// partitions continue to be read.
 impl Stream for Consumer {
     type Item = Result<ConsumedRecord, ConsumeError>;
 

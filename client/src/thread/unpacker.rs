@@ -11,7 +11,7 @@ use crate::engine::{ConsumerId, Unpacked, Unpacking};
 #[derive(Debug)]
 pub(super) struct Unpacker {
     consumer: ConsumerId,
-    /// Never contended. The mutex only exists to keep the consumer `Sync`.
+    /// The mutex is never contended. It only exists to keep the consumer `Sync`.
     codec: Mutex<Codec>,
 }
 
@@ -21,7 +21,8 @@ impl Unpacker {
         Self { consumer, codec: Mutex::default() }
     }
 
-    /// Called when the engine had nothing for the consumer. Returns true if it may have a batch now.
+    /// Decompresses the batch that the engine is waiting for, if there is one. Called when the engine had nothing to
+    /// return to the consumer. Returns true if the engine may have a batch now.
     pub(super) fn unpack_next(&self, shared: &Shared) -> bool {
         let wanted = shared.lock().engine.unpacking(self.consumer).take_wanted();
         let Some(packed) = wanted else { return false };

@@ -48,7 +48,8 @@ pub struct QueueWorker {
     readable: Arc<Signal<()>>,
 }
 
-/// A leased record. It can be moved to another thread or task. Dropping it without acknowledging it releases it.
+/// A leased record. It can be moved to another thread or task. A job that is dropped without an acknowledgment is
+/// released.
 ///
 /// The client renews the lease while the job is held, up to [`QueueConfig::processing_max`].
 ///
@@ -65,8 +66,8 @@ pub struct Job {
     is_answered: Option<Arc<AtomicBool>>,
 }
 
-/// The runner's handle to a job that it has passed to a handler. Dropping it releases the job, unless the job has been
-/// acknowledged.
+/// The runner's handle to a job that it has passed to a handler. Dropping the handle releases the job, unless the job
+/// has been acknowledged.
 #[derive(Debug)]
 pub(super) struct Outstanding {
     handle: Arc<Handle>,
@@ -192,9 +193,9 @@ impl QueueWorker {
         self.close_within(timeout)
     }
 
-    /// Completes when all acknowledgments so far have finished. Async programs should await this before they exit. It
-    /// fails if an acknowledgment is still pending after `timeout`, or after 30 s without a broker, in which case that
-    /// job may run again.
+    /// Completes when all acknowledgments so far have finished. Async programs should await this before they exit. The
+    /// completion fails if an acknowledgment is still pending after `timeout`, or after 30 s without a broker, in which
+    /// case that job may run again.
     pub fn close_within(self, timeout: Duration) -> Completion {
         Completion::begin(&self.handle.inner, |engine, now, effects| {
             engine.worker(now, self.handle.id, effects, |worker| worker.drain_within(timeout))
@@ -279,7 +280,7 @@ impl Job {
         self.finish(&Ack::Release(None))
     }
 
-    /// Like [`release`](Self::release). If this was the last delivery, the dead letter gets this reason.
+    /// Like [`release`](Self::release). If this was the last delivery, this reason is stored in the dead letter.
     pub fn fail(self, reason: &str) -> Completion {
         self.finish(&Ack::Fail(reason.into()))
     }
@@ -341,7 +342,7 @@ impl Job {
         _ = ended.await;
     }
 
-    /// Detaches the lease from the job. The lease is no longer renewed, but keeps running even after this process
+    /// Detaches the lease from the job. The lease is no longer renewed, but stays in effect even after this process
     /// exits. Pass the receipt to [`QueueWorker::ack`], in this or another process.
     #[must_use]
     pub fn detach(mut self) -> Receipt {

@@ -215,7 +215,7 @@ impl BuiltInRole {
         Self::ALL.into_iter().find(|role| role.name() == name)
     }
 
-    /// The role as a principal.
+    /// Returns the role as a principal.
     #[must_use]
     pub fn principal(self) -> Principal {
         Principal([ROLE, self.name()].concat().into())

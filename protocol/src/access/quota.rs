@@ -8,10 +8,10 @@ use crate::message::{CLIENT_LABEL_BYTES_MAX, check_topic_name};
 /// The maximum limit for all quotas except disk quotas.
 pub const QUOTA_LIMIT_MAX: u64 = 1 << 40;
 
-/// Maximum number of disk quotas. Brokers exchange the usage of each one once per second.
+/// Maximum number of disk quotas. Brokers exchange the usage of each disk quota once per second.
 pub const DISK_QUOTAS_MAX: usize = 1_024;
 
-/// What a quota limits. All kinds except `Partitions` and `Disk` apply per broker.
+/// The resource that a quota limits. All kinds except `Partitions` and `Disk` apply per broker.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum QuotaKind {
     /// Bytes of produced batches per second.
@@ -220,9 +220,9 @@ impl fmt::Display for QuotaEntity {
 pub struct Quota {
     /// The clients or topics that are limited.
     pub entity: QuotaEntity,
-    /// What is limited.
+    /// The resource that is limited.
     pub kind: QuotaKind,
-    /// 1 to [`QUOTA_LIMIT_MAX`], in the unit of the kind. Disk quotas may be higher.
+    /// The limit, from 1 to [`QUOTA_LIMIT_MAX`], in the unit of the quota's kind. Disk quotas may be higher.
     pub limit: u64,
 }
 
@@ -247,7 +247,7 @@ impl Quota {
 pub struct DiskQuotaUse {
     /// The topics that the quota covers.
     pub topics: Pattern,
-    /// Size of the records that they retain, counting one replica.
+    /// Size of the records that these topics retain, counting one replica.
     pub bytes: u64,
 }
 

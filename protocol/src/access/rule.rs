@@ -27,7 +27,7 @@ macro_rules! numbered {
             /// All values, ordered by number.
             pub const ALL: &'static [Self] = &[$( Self::$name, )*];
 
-            /// The number in both protocols.
+            /// The number that stands for this value in both the native and the Kafka protocol.
             #[must_use]
             pub const fn to_wire(self) -> u8 {
                 self as u8
@@ -81,7 +81,8 @@ numbered! {
         Alter = 7,
         /// Seeing that a resource exists, and its state.
         Describe = 8,
-        /// Stored only for Kafka's tools. No request needs it, because brokers authenticate with the cluster key.
+        /// This operation is stored only for Kafka's tools. No request needs it, because brokers authenticate with the
+        /// cluster key.
         ClusterAction = 9,
         /// Reading configs.
         DescribeConfigs = 10,
@@ -342,7 +343,7 @@ pub struct Denial {
     /// The kind of the resource.
     pub kind: ResourceKind,
     /// The resource name as given in the request, not validated. Empty if the request identified the resource only by
-    /// id and the client must not learn its name.
+    /// id and the client must not learn the resource's name.
     pub name: String,
 }
 

@@ -41,7 +41,8 @@ pub enum PushError {
     Full,
     /// The record does not fit into any batch of this size.
     TooLarge { bytes: usize, bytes_max: usize },
-    /// The delta from the first timestamp overflows 64 bits. Send this batch first.
+    /// The record's delta from the batch's first timestamp overflows 64 bits. Send the batch, then push the record
+    /// again.
     TimestampSpread,
     /// More headers than [`HEADERS_PER_RECORD_MAX`](super::HEADERS_PER_RECORD_MAX), or a name
     /// longer than [`HEADER_NAME_BYTES_MAX`](super::HEADER_NAME_BYTES_MAX).
@@ -148,7 +149,7 @@ impl BatchBuilder {
     }
 
     /// Finishes the batch and returns its buffer, for a send queue. The builder is reset and uses `spare` as its new
-    /// buffer, discarding its contents.
+    /// buffer, discarding the contents of `spare`.
     pub fn take(&mut self, spare: Vec<u8>) -> Vec<u8> {
         self.finish();
         let batch = std::mem::replace(&mut self.buffer, spare);

@@ -48,7 +48,7 @@ impl RecordCheck {
         if !rest.is_empty() {
             return Err(BatchError::TrailingBytes { bytes: rest.len() as u64 });
         }
-        // Timestamp lookups rely on this value.
+        // Verify the header's maximum timestamp, because timestamp lookups rely on it.
         if self.max_timestamp != header.max_timestamp {
             return Err(BatchError::Timestamps);
         }
@@ -78,7 +78,7 @@ pub struct Delays {
     pub delay_ms_max: Option<i64>,
     /// The latest `corelog-not-before-ms`.
     pub not_before_ms_max: Option<i64>,
-    /// Whether any of these headers is not an integer.
+    /// Whether any delay header has a value that is not an integer.
     pub has_invalid: bool,
 }
 

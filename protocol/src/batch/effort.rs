@@ -14,7 +14,7 @@ pub struct Effort {
 }
 
 impl Effort {
-    /// A work limit for a caller that only inspects each record.
+    /// Creates an effort with this work limit, for a caller that only inspects each record.
     #[must_use]
     pub const fn up_to(limit: u64) -> Self {
         Self { spent: 0, limit, item_work: 25 }
@@ -32,7 +32,7 @@ impl Effort {
         Self { item_work: 100, ..self }
     }
 
-    /// The work so far.
+    /// The work counted so far.
     #[must_use]
     pub const fn spent(&self) -> u64 {
         self.spent

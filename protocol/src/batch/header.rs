@@ -17,7 +17,8 @@ pub const BATCH_FORMAT: u8 = 2;
 /// The shortest record: length, attributes, both deltas, no key, no value and no headers take one byte each.
 pub const RECORD_BYTES_MIN: usize = 7;
 
-/// Maximum number of records in a batch. Without it, a tiny compressed batch could claim a huge range of offsets.
+/// Maximum number of records in a batch. Without this limit, a tiny compressed batch could claim a huge range of
+/// offsets.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 20;
 
 /// Maximum number of offsets in a batch without records. A restore skips offsets with such a batch.
@@ -166,7 +167,7 @@ impl BatchFlags {
 pub struct BatchHeader {
     /// Compression of the records.
     pub compression: Compression,
-    /// The other attributes. Compaction and compression keep them.
+    /// The attributes other than the codec. Compaction and compression preserve them.
     pub flags: BatchFlags,
     /// Length of the records as stored, compressed or not. Derived from the length of the frame or entry.
     pub records_len: u32,

@@ -1,4 +1,4 @@
-//! Batches: the unit in which records are sent and stored. Built once, by the producer.
+//! Batches: the unit in which records are sent and stored. A batch is built once, by the producer.
 //!
 //! A batch is Kafka's record batch v2 starting at its checksum. The broker writes the 17 bytes before the checksum, as
 //! the end of the [entry header](crate::entry).
@@ -11,10 +11,10 @@
 //! - [`BatchBuilder`] writes a batch into a buffer that it reuses.
 //! - [`BatchView`] reads a batch without copying. Its checks are separate calls, so that the broker does each exactly
 //!   once: [`BatchView::check_header`] when the header has arrived, [`BatchView::check_crc`] and
-//!   [`BatchView::check_produced`] when the whole batch has.
+//!   [`BatchView::check_produced`] when the whole batch has arrived.
 //!
 //! The offset of a record is the entry's base offset plus the record's offset delta. A producer's batch has a record
-//! for every offset. Compaction leaves gaps, so readers of a log use [`BatchView::parse_stored`].
+//! for every offset. Compaction leaves holes in the offsets, so readers of a log use [`BatchView::parse_stored`].
 
 mod builder;
 mod check;

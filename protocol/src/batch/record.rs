@@ -51,7 +51,7 @@ pub struct NewRecord<'a> {
 /// A record of a batch. Borrows the batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Record<'a> {
-    /// The record's offset minus the entry's base offset. Increases within a batch, with gaps after compaction.
+    /// The record's offset minus the entry's base offset. Increases within a batch, with holes after compaction.
     pub offset_delta: u32,
     /// Timestamp in ms since 1970: the producer's, or the append time if the batch has that flag.
     pub timestamp: i64,
@@ -66,7 +66,7 @@ pub struct Record<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Headers<'a> {
     remaining: u32,
-    /// Already checked when the record was read.
+    /// The encoded headers, which were validated when the record was read.
     bytes: &'a [u8],
 }
 
@@ -78,7 +78,7 @@ pub fn record_bytes_max(record: &NewRecord<'_>) -> usize {
         .iter()
         .map(|header| header.name.len() + nullable_len(header.value) + 2 * VARINT_BYTES_MAX)
         .sum();
-    // Attributes 1, timestamp delta 10, and five numbers of at most 5 bytes.
+    // The attributes take 1 byte, the timestamp delta at most 10, and the five other numbers at most 5 bytes each.
     nullable_len(record.key) + nullable_len(record.value) + headers + 5 * VARINT_BYTES_MAX
 }
 

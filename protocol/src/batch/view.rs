@@ -26,8 +26,8 @@ impl<'a> BatchView<'a> {
         Ok(view)
     }
 
-    /// Runs all checks of a batch from a log, which compaction may have left with gaps or without records. The records
-    /// of a compressed batch are not checked.
+    /// Runs all checks of a batch from a log, which compaction may have left with holes in its offsets, or without
+    /// records. The records of a compressed batch are not checked.
     pub fn parse_stored(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let view = Self::check_header(bytes)?;
         view.check_crc()?;

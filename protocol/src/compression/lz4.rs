@@ -6,7 +6,7 @@ use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInf
 
 use super::PackFault;
 
-/// Magic number of a frame. Rejects the legacy format with its 8 MiB blocks.
+/// Magic number of an LZ4 frame. Requiring it rejects the legacy format with its 8 MiB blocks.
 const MAGIC: [u8; 4] = 0x184d_2204u32.to_le_bytes();
 
 /// Appends the frame to `out`. Returns false on failure, in which case the appended bytes are invalid.
@@ -48,6 +48,6 @@ pub(super) fn unpack(frame: &[u8], out: &mut Vec<u8>, bytes_max: usize) -> Resul
         let bytes = block.len();
         decoder.consume(bytes);
     }
-    // The decoder also stops at an empty block, which leaves trailing bytes.
+    // The decoder also stops at an empty block, so check that no bytes remain.
     if decoder.into_inner().is_empty() { Ok(()) } else { Err(PackFault::Garbage) }
 }

@@ -8,7 +8,7 @@ use zstd::zstd_safe::get_frame_content_size;
 
 use super::PackFault;
 
-/// 3, the default. Higher levels are much slower and barely shrink a 256 KiB batch further.
+/// Compression level 3, the library's default. Higher levels are much slower and barely shrink a 256 KiB batch further.
 const LEVEL: i32 = zstd::DEFAULT_COMPRESSION_LEVEL;
 
 /// Maximum window size, as log2 of bytes. The library allocates whatever window a frame declares, and 2^24 is the
@@ -40,7 +40,7 @@ impl Zstd {
                 out.truncate(at + bytes);
                 true
             }
-            // Does not fit: the frame would not be smaller than the records.
+            // The output did not fit, so the frame would not be smaller than the records.
             Err(_) => false,
         }
     }

@@ -51,19 +51,20 @@ impl PasswordVerifier {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum AccessEdit {
-    /// Adds a user with one verifier for each of one or two mechanisms. Fails with `UserExists`.
+    /// Adds a user with one or two verifiers, at most one per mechanism. Fails with `UserExists` if the name is taken.
     CreateUser { name: String, verifiers: Vec<PasswordVerifier> },
-    /// Replaces all verifiers of a user. Fails with `UnknownUser`.
+    /// Replaces all verifiers of a user. Fails with `UnknownUser` if the user does not exist.
     ///
     /// The previous password stays valid for `keep_previous_ms`. SCRAM sends a client only one salt, so in that case
     /// each new verifier must use the same salt and iteration count as the one that it replaces.
     SetPassword { name: String, verifiers: Vec<PasswordVerifier>, keep_previous_ms: u64 },
-    /// Deletes a user along with its ACL rules, memberships and quotas. Fails with `UnknownUser`.
+    /// Deletes a user along with its ACL rules, memberships and quotas. Fails with `UnknownUser` if the user does not
+    /// exist.
     DeleteUser { name: String },
     /// Sets the verifier of one mechanism, and creates the user if necessary, as Kafka does.
     ///
     /// If the user already has a verifier for this mechanism, the edit also removes the user's verifier for the other
-    /// mechanism, unless that one was set in the same change.
+    /// mechanism, unless the other verifier was set in the same change.
     SetVerifier { name: String, verifier: PasswordVerifier },
     /// Removes the verifier of one mechanism. A user that the change leaves without verifiers is deleted, along with
     /// its ACL rules and memberships. Fails with `UnknownUser`.
@@ -170,7 +171,7 @@ impl AccessEdit {
 /// Request to change users, roles and ACL rules. The edits are applied in order, and atomically.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct AccessChange {
-    /// At most [`ACCESS_EDITS_MAX`].
+    /// The edits, at most [`ACCESS_EDITS_MAX`].
     pub edits: Vec<AccessEdit>,
 }
 
@@ -195,19 +196,19 @@ pub struct AccessDescribe {
 /// The subject of an [`AccessDescribe`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccessSubject {
-    /// The users with a password, by name.
+    /// The users with a password, sorted by name.
     Users,
     /// The user with this name: a list with one entry, or none.
     User(String),
-    /// The members of all roles, by member.
+    /// The members of all roles, sorted by member.
     Memberships,
     /// All ACL rules, sorted.
     Rules,
     /// The access decision for a question, with its reason.
     Decision(AccessQuestion),
-    /// The quotas of users, by principal and then by kind.
+    /// The quotas of users, sorted by principal and then by kind.
     UserQuotas,
-    /// All quotas, by entity and then by kind.
+    /// All quotas, sorted by entity and then by kind.
     Quotas,
     /// The usage of each disk quota, as last measured by the responding broker.
     DiskUses,
@@ -233,15 +234,15 @@ pub struct AccessQuestion {
 pub struct AccessDescribeReply {
     /// Increases with each change to users, roles or ACL rules.
     pub security_version: u64,
-    /// Sorted by name.
+    /// The users, sorted by name.
     pub users: Vec<UserInfo>,
-    /// Sorted by member, then by role.
+    /// The role memberships, sorted by member and then by role.
     pub memberships: Vec<Membership>,
-    /// Sorted.
+    /// The ACL rules, sorted.
     pub rules: Vec<Rule>,
-    /// Sorted.
+    /// The quotas, sorted.
     pub quotas: Vec<Quota>,
-    /// In the order of their quotas.
+    /// The usage of each disk quota, in the order of the quotas.
     pub disk_uses: Vec<DiskQuotaUse>,
     /// The decision, if the subject was a question.
     pub decision: Option<AccessDecision>,
@@ -252,9 +253,9 @@ pub struct AccessDescribeReply {
 /// A user with a password.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UserInfo {
-    /// Without `User:`.
+    /// The user's name, without `User:`.
     pub name: String,
-    /// One for each mechanism with which the user can log in.
+    /// The public part of the user's verifiers, one for each mechanism with which the user can log in.
     pub passwords: Vec<PasswordInfo>,
 }
 

@@ -25,8 +25,8 @@ pub const REPLICA_PLACES_MAX: usize = 5 * PARTITIONS_PER_TOPIC_MAX as usize;
 pub struct Brokers {
     /// The responding broker, or 0 if it runs without a cluster.
     pub me: BrokerId,
-    /// Ordered by id, without duplicates. At most [`BROKERS_MAX`]. Empty if the responding broker runs without a
-    /// cluster and leads all lanes.
+    /// The brokers, ordered by id and without duplicates. At most [`BROKERS_MAX`]. Empty if the responding broker runs
+    /// without a cluster and leads all lanes.
     pub places: Vec<BrokerPlace>,
 }
 
@@ -48,7 +48,7 @@ pub struct BrokerPlace {
     pub address: SocketAddr,
     /// Number of shards outside all pools. At least 1.
     pub shards: u16,
-    /// Incarnation of its data. Clients put it into their `Hello`.
+    /// Incarnation of the broker's data directories. Clients put it into their `Hello`.
     pub incarnation: Incarnation,
     /// Rack or availability zone. At most [`RACK_BYTES_MAX`] bytes. Empty if not configured.
     pub rack: String,
@@ -62,7 +62,7 @@ pub struct ReplicaPlace {
     /// The broker.
     pub broker: BrokerId,
     /// The lane's shard on that broker. `None` if the broker is too old to report it, in which case [`LaneId::shard`]
-    /// determines it.
+    /// determines the shard.
     pub shard: Option<ShardId>,
 }
 

@@ -161,7 +161,8 @@ tables! {
         backup_bytes: u64,
         /// Partitions that have records only in the bucket.
         evicted_partitions: u32,
-        /// Lanes missing from the figures above, because no leader has reported them.
+        /// Number of lanes that are missing from the backlog, size and eviction figures, because no leader has reported
+        /// them.
         lanes_unknown: u32,
         /// Time until the first disk fills up at its current growth rate. `None` if no disk's usage is growing.
         seconds_until_full: Option<u64>,
@@ -201,9 +202,10 @@ tables! {
         now_ms: i64,
         /// The cluster's relationship to the bucket.
         state: BucketState,
-        /// The bucket, or the one that is being attached.
+        /// URL of the current bucket, or of the bucket that is being attached.
         url: String,
-        /// Why the cluster is not writing to a bucket: attaching it failed, or it is no longer attached.
+        /// Why the cluster is not writing to a bucket: attaching the bucket failed, or the bucket is no longer
+        /// attached.
         reason: String,
         /// Number of the cluster's claim on the bucket.
         generation: u64,
@@ -217,35 +219,37 @@ tables! {
         is_held: bool,
         /// Number of the newest restore point, or 0 if this generation has none.
         point_number: u64,
-        /// Time of that restore point.
+        /// Time of the newest restore point.
         point_time_ms: i64,
         /// The metadata version that the newest restore point covers. A `Checkpoint` request is complete once this
-        /// value reaches the version in its reply.
+        /// value reaches the version in that request's reply.
         point_version: u64,
         /// Result of the last inspection.
         integrity: BucketIntegrity,
-        /// The lost records, the repair in progress, or the earlier restore points that are incomplete.
+        /// A description of the lost records, the repair in progress, or the earlier restore points that are
+        /// incomplete.
         finding: String,
         /// When the last inspection finished, or when the bucket was claimed.
         inspected_at_ms: i64,
         /// The metadata version that the last verification covers. A `Verify` request is complete once this value
-        /// reaches the version in its reply.
+        /// reaches the version in that request's reply.
         verified_version: u64,
-        /// `None` if the broker has no current figures.
+        /// Upload and download activity. `None` if the broker has no current figures.
         activity: Option<BucketActivity>,
     };
 
     /// Request to change the cluster's bucket, or to start an operation on it.
     BucketOperate, BucketOperateArgs {
-        /// The request.
+        /// The requested action.
         action: BucketAction,
-        /// The bucket: see [`check_bucket_url`]. This field and the next ones are only for `Attach`.
+        /// URL of the bucket: see [`check_bucket_url`]. This field and the next ones are only used by `Attach`.
         url: String,
-        /// As in [`BucketStatusReply`]. `None` keeps the current value, which defaults to one day.
+        /// How long records stay on the disks, as in [`BucketStatusReply`]. `None` keeps the current value, which
+        /// defaults to one day.
         local_retention_ms: Option<u64>,
-        /// `None` keeps the current value, which defaults to five minutes.
+        /// Time between two restore points. `None` keeps the current value, which defaults to five minutes.
         point_interval_ms: Option<u64>,
-        /// `None` keeps the current value, which defaults to two days.
+        /// How long restore points are kept. `None` keeps the current value, which defaults to two days.
         points_kept_ms: Option<u64>,
         /// Claims the bucket even if another copy of this cluster claimed it last, or if objects are missing from it.
         takes_over: bool,

@@ -27,7 +27,7 @@ pub enum CleanupPolicy {
     Delete = 0,
     /// A record is removed if a later one has the same key. The topic has no retention by age or size.
     Compact = 1,
-    /// Both: even the latest record of a key is removed by retention.
+    /// Records are both compacted and subject to retention, which removes even the latest record of a key.
     CompactDelete = 2,
     /// A record is removed when every work queue of the topic has finished it. A topic without queues keeps its
     /// records. If the topic has a retention limit, that also removes unfinished jobs.
@@ -77,9 +77,10 @@ impl FromStr for CleanupPolicy {
 /// Cleanup settings of a topic. The times are below 2^63 ms, and apply only while the policy compacts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cleanup {
-    /// Default: [`CleanupPolicy::Delete`].
+    /// Which records the topic removes. Default: [`CleanupPolicy::Delete`].
     pub policy: CleanupPolicy,
-    /// Compaction leaves younger records alone, so a consumer that lags less sees every record. Default 0.
+    /// Minimum age at which a record may be compacted. A consumer that lags by less than this sees every record.
+    /// Default 0.
     pub lag_ms_min: u64,
     /// Age at which a record is due for compaction, at least 1 and `lag_ms_min`. With `None`, the default, the broker
     /// compacts once enough new data has accumulated.
@@ -102,8 +103,8 @@ impl Default for Cleanup {
 /// Changes to a topic's [`Cleanup`]. Settings that are `None` stay the same.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CleanupChanges {
-    /// New policy. [`CleanupPolicy::Compact`] and [`CleanupPolicy::Queue`] also remove the retention by age and size, unless
-    /// the same change sets one.
+    /// New policy. [`CleanupPolicy::Compact`] and [`CleanupPolicy::Queue`] also remove the retention by age and size,
+    /// unless the same change sets a retention.
     pub policy: Option<CleanupPolicy>,
     /// New [`Cleanup::lag_ms_min`].
     pub lag_ms_min: Option<u64>,

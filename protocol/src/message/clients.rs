@@ -22,7 +22,7 @@ pub const CLIENT_LABEL_BYTES_MAX: usize = 128;
 tables! {
     /// Request for the responding broker's client connections.
     ClientList, ClientListArgs {
-        /// Only connections whose address, account, name or software contains this text.
+        /// Restricts the list to connections whose address, account, name or software contains this text.
         filter: String,
     } where it {
         it.filter.len() <= CLIENT_LABEL_BYTES_MAX => "client list: the filter has more than 128 bytes",
@@ -53,7 +53,7 @@ tables! {
     /// One account's resource usage on a broker. An account is a user or, without a login, an application at an
     /// address.
     AccountUse, AccountUseArgs {
-        /// Such as `User:shop` or `billing-*@10.0.0.7`.
+        /// Name of the account, such as `User:shop` or `billing-*@10.0.0.7`.
         account: String,
         /// How much of its share the account is using, in percent. This is the highest value across all resources and
         /// shards. At 100, the account's requests have to wait or are refused.
@@ -80,7 +80,7 @@ tables! {
     ClientListReply, ClientListReplyArgs {
         /// Number of connections that match the filter, including those omitted from the list.
         total: u32,
-        /// Sorted by traffic, descending.
+        /// The connections, sorted by traffic in descending order.
         connections: Vec<ClientConnection>,
         /// The largest accounts that match the filter, or have a listed connection.
         accounts: Option<Vec<AccountUse>>,

@@ -43,7 +43,8 @@ tables! {
         disk: u16,
         /// Free space minus the disk reserve, measured a few seconds ago. `None` if unknown, or if the disk has failed.
         free_bytes: Option<u64>,
-        /// Whether a write to the disk has failed. If so, the broker does not write to it again until it restarts.
+        /// Whether a write to the disk has failed. If so, the broker does not write to the disk again until the broker
+        /// restarts.
         has_failed: bool,
     };
 
@@ -79,7 +80,7 @@ pub struct BrokerStatus {
     pub rack: String,
     /// Number of shards. At least 1.
     pub shards: u16,
-    /// Incarnation of its data.
+    /// Incarnation of the broker's data directories.
     pub incarnation: Incarnation,
     /// Whether the controller is in contact with the broker. `None` if the controller could not be reached.
     pub is_alive: Option<bool>,
@@ -90,9 +91,9 @@ pub struct BrokerStatus {
     pub kafka: String,
     /// The broker's data directories, ordered by number. At most [`DISKS_MAX`].
     pub disks: Vec<DiskStatus>,
-    /// The highest cluster version that its binary supports.
+    /// The highest cluster version that the broker's binary supports.
     pub cluster_version: u16,
-    /// The pools that occupy its last shards.
+    /// The pools that occupy the broker's last shards.
     pub pools: Vec<Pool>,
 }
 
@@ -107,13 +108,13 @@ impl BrokerStatus {
 /// The files of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct ReplicaFiles {
-    /// Number of their data directory. The broker may no longer have it.
+    /// Number of the data directory that holds the files. The broker may no longer have that directory.
     pub disk: u16,
-    /// Bytes written to them, measured a few seconds ago. `None` if unknown.
+    /// Bytes written to the replica's files, measured a few seconds ago. `None` if unknown.
     pub bytes: Option<u64>,
     /// The data directory of the same broker to which the files are being copied.
     pub moving_to_disk: Option<u16>,
-    /// Bytes copied so far.
+    /// Bytes copied to the other data directory so far.
     pub moved_bytes: u64,
     /// Bytes that remain to be rewritten for the lane's erasure. `None` if unknown, or if no erasure is in progress.
     pub erasing_bytes: Option<u64>,
@@ -129,7 +130,7 @@ pub struct ReplicaStatus {
     pub behind: Option<u64>,
     /// Whether the replica is caught up, or is the leader itself.
     pub is_caught_up: bool,
-    /// Location and size of its data.
+    /// Location and size of the replica's data.
     pub files: ReplicaFiles,
 }
 
@@ -198,9 +199,9 @@ pub struct ClusterStatusReply {
     pub me: BrokerId,
     /// The controller, as far as the responding broker knows.
     pub metadata_leader: Option<BrokerId>,
-    /// Ordered by id, without duplicates. At most [`BROKERS_MAX`].
+    /// The brokers, ordered by id and without duplicates. At most [`BROKERS_MAX`].
     pub brokers: Vec<BrokerStatus>,
-    /// Ordered by number, without duplicates. At most [`LANES_MAX`].
+    /// The lanes, ordered by number and without duplicates. At most [`LANES_MAX`].
     pub lanes: Vec<LaneStatus>,
     /// Voters of the metadata group, ordered by id. Empty if unknown. At most [`BROKERS_MAX`].
     pub voters: Vec<BrokerId>,
@@ -215,9 +216,10 @@ pub struct ClusterStatusReply {
     /// Rate at which a replica is copied to another broker or disk. The lane's new records are sent in addition to this
     /// rate.
     pub copy_bytes_per_second: u64,
-    /// Decides which formats the brokers write. Raised by [`Operation::Upgrade`](super::Operation::Upgrade).
+    /// The cluster version, which decides the formats that the brokers write. Raised by
+    /// [`Operation::Upgrade`](super::Operation::Upgrade).
     pub cluster_version: u16,
-    /// `None` if the broker is not in a cluster, or the controller could not be reached.
+    /// The state of self-healing. `None` if the broker is not in a cluster, or the controller could not be reached.
     pub healing: Option<HealingStatus>,
 }
 

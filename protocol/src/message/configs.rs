@@ -34,13 +34,13 @@ pub enum NoEffect {
     /// The topic may use more space, or accept only smaller batches, than its owner expects. A broker accepts the
     /// value, with a warning.
     Costly(&'static str),
-    /// A broker refuses the value. A topic has it only if an earlier release stored it.
+    /// A broker refuses the value. A topic can only have such a value if an earlier release stored it.
     Refused(&'static str),
 }
 
 impl NoEffect {
-    /// Returns `None` if a broker honors this value, or does not know the name. `has_bucket` says whether the cluster
-    /// writes to a bucket.
+    /// Returns why this value has no effect, or `None` if a broker honors the value or does not know the name.
+    /// `has_bucket` says whether the cluster writes to a bucket.
     #[must_use]
     pub fn of(name: &str, value: &str, has_bucket: bool) -> Option<Self> {
         Some(match (name, value) {
@@ -217,7 +217,7 @@ fn to_wire<'a, 'b>(
 }
 
 impl TopicConfig {
-    /// The config that creates a topic in a pool of reserved cores. It needs AlterConfigs on the cluster.
+    /// The config that creates a topic in a pool of reserved cores. Setting it requires AlterConfigs on the cluster.
     #[must_use]
     pub fn pool(name: &str) -> Self {
         Self { name: crate::pool::POOL_CONFIG.into(), value: name.into() }

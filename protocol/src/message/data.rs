@@ -110,12 +110,14 @@ pub struct FetchedPartition {
     pub committed_end: Offset,
     /// Last stable offset: every transaction with a record below it has ended. At most the high watermark.
     pub stable_end: Offset,
-    /// With [`Fetch::read_committed`]: the aborted transactions that have a batch among the entries.
+    /// The aborted transactions that have a batch among the returned entries. Only listed with
+    /// [`Fetch::read_committed`].
     pub aborted: Vec<AbortedRange>,
-    /// Length of its entries in the payload, in bytes. The first entry may start before the requested offset.
+    /// Length of this partition's entries in the payload, in bytes. The first entry may start before the requested
+    /// offset.
     pub bytes: u32,
-    /// A corrupt range after the returned entries. With [`ErrorCode::RangeCorrupt`], it contains the requested offset.
-    /// The range is never empty.
+    /// A corrupt range after the returned entries. If the error is [`ErrorCode::RangeCorrupt`], the range contains the
+    /// requested offset. The range is never empty.
     pub corrupt: Option<Range<Offset>>,
 }
 
@@ -124,9 +126,9 @@ pub struct FetchedPartition {
 pub struct AbortedRange {
     /// The transaction's producer.
     pub producer: ProducerId,
-    /// Offset of its first record.
+    /// Offset of the transaction's first record.
     pub first: Offset,
-    /// Offset of its marker.
+    /// Offset of the transaction's marker.
     pub last: Offset,
 }
 
@@ -190,7 +192,8 @@ impl FetchReply {
         Ok(reply)
     }
 
-    /// Splits the payload into the entries of each partition. Fails if its length differs from the announced one.
+    /// Splits the payload into the entries of each partition. Fails if the payload's length differs from the announced
+    /// one.
     pub fn split<'a>(
         &'a self,
         payload: &'a [u8],
@@ -432,10 +435,10 @@ pub struct OffsetsAnswer {
     pub stable_end: Offset,
     /// The offset that the search found. `None` if no search was requested, or no record matches.
     pub offset_at: Option<Offset>,
-    /// For a search by append time, the time since the record at `offset_at` was appended, by the leader's clock. Also
-    /// `None` if that record is corrupt.
+    /// Time since the record at `offset_at` was appended, by the leader's clock. Set only for a search by append time,
+    /// and only if that record is not corrupt.
     pub age_ms: Option<u64>,
-    /// For a search by timestamp, the timestamp of the record at `offset_at`. Also `None` if that record is unreadable.
+    /// Timestamp of the record at `offset_at`. Set only for a search by timestamp, and only if that record is readable.
     pub timestamp: Option<i64>,
 }
 

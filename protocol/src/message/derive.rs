@@ -5,7 +5,8 @@ pub(super) const READS: bool = true;
 /// Marks a request that may change state.
 pub(super) const CHANGES: bool = false;
 
-/// Defines an enum of messages. Rows with a mark are requests, which also get `is_read_only`.
+/// Defines an enum of messages. Rows marked `READS` or `CHANGES` are requests, whose enum also gets an `is_read_only`
+/// method.
 macro_rules! any_of {
     ($(#[$doc:meta])* $enum:ident { $( $variant:ident($name:ident); )* }) => {
         $(#[$doc])*
@@ -24,7 +25,7 @@ macro_rules! any_of {
                 }
             }
 
-            /// The message inside, for an [`Encoder`].
+            /// Returns the wrapped message, for an [`Encoder`].
             #[must_use]
             pub fn as_any(&self) -> AnyMessage<'_> {
                 match self {
@@ -58,7 +59,8 @@ macro_rules! any_of {
     };
 }
 
-/// Reads the table. The first rule defines `FrameKind`, and the second defines everything related to requests.
+/// Expands the table of frame kinds. The first rule defines `FrameKind`, and the second defines everything related to
+/// requests.
 macro_rules! frame_kinds {
     (@enum $( $(#[$doc:meta])* $name:ident = $number:literal; )*) => {
         /// Type of a frame.
@@ -178,7 +180,7 @@ macro_rules! frame_kinds {
         )*
 
         /// `match_admin_call!(call, request => expression)` is a `match` with this arm for each variant of `AdminCall`.
-        /// It lets another crate require that every request implements one of its traits.
+        /// With this macro, another crate can require that every request type implements a trait of that crate.
         #[macro_export]
         macro_rules! match_admin_call {
             ($any:expr, $inner:ident => $arm:expr) => {

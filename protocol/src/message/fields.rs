@@ -138,7 +138,7 @@ field!(
 
 /// Defines structs that mirror the tables of the same names. The rules after `where` are checked during decoding.
 /// `= value` sets a field's value in `Default`, and has no meaning on the wire. `as present` writes a string even if it
-/// is empty, as the oldest messages do. Readers see no difference.
+/// is empty, as the oldest messages do. Readers treat an empty string and an absent one alike.
 macro_rules! tables {
     (@default) => { Default::default() };
     (@default $value:expr) => { $value };

@@ -131,8 +131,8 @@ tables! {
         leader_epoch: Epoch,
         /// Text that is stored for the application. At most [`OFFSET_TEXT_BYTES_MAX`] bytes.
         text: String,
-        /// Number of records that retention or a trim deleted before the group read them. Only a reset can lower it,
-        /// never a commit.
+        /// Number of records that retention or a trim deleted before the group read them. Only a reset can lower this
+        /// count, never a commit.
         lost: u64,
     } where it {
         it.text.len() <= OFFSET_TEXT_BYTES_MAX => "the text of an offset has more than 4 KiB",
@@ -148,7 +148,7 @@ tables! {
         index: u32,
         /// Id of the owning member. Empty if there is no owner, and always empty in an assignment.
         owner: String,
-        /// The committed offset. An assignment omits its text.
+        /// The committed offset. In an assignment, its metadata text is omitted.
         committed: Option<CommittedOffset>,
         /// Whether the owner is a Kafka client. Unlike a native member, a Kafka client may start at the end without
         /// committing that offset.
@@ -168,11 +168,11 @@ tables! {
         instance: String,
         /// The member's rack, or empty. Only read when joining.
         rack: String,
-        /// Must match the group's assigner. Only read when joining.
+        /// The assigner that the member requests, which must match the group's. Only read when joining.
         assigner: Assigner,
         /// Time that the member may take to release a partition. Only read when joining.
         rebalance_timeout_ms: u32,
-        /// `None` if unchanged. Required when joining.
+        /// The member's subscription, or `None` if it is unchanged. Required when joining.
         subscription: Option<Subscription>,
         /// The partitions that the member has not released, in ascending order. `None` if unchanged.
         owned: Option<Vec<PartitionId>>,
@@ -185,7 +185,7 @@ tables! {
         /// The member's previous id, if it is rejoining. A rejoin does not replace another member that has the same
         /// instance id.
         previous_member: String,
-        /// With [`Self::STALLED`]: the record that the application is working on.
+        /// The record that the application is working on. Sent only with [`Self::STALLED`].
         stalled_at: Option<CommittedOffset>,
         /// The largest assignment that the client accepts, if it accepts more than [`SMALL_ASSIGNMENT_PARTITIONS_MAX`]
         /// partitions.
@@ -211,13 +211,13 @@ tables! {
         /// The member is removed if it sends no heartbeat for this long, or takes longer than this to release its
         /// revoked partitions.
         session_timeout_ms: u32,
-        /// All partitions that the member may read. It must release the rest. `None` if the assignment matches what the
-        /// member reported.
+        /// All partitions that the member may read. The member must release any others that it owns. `None` if the
+        /// assignment matches what the member reported.
         assignment: Option<Vec<GroupPartition>>,
         /// How long the member keeps its partitions after sending the request, even if its connection closes.
         lease_ms: u32,
-        /// When the group was created, in ms since the Unix epoch. It tells a member which records were appended after
-        /// the group's creation: those with this append time or a later one.
+        /// When the group was created, in ms since the Unix epoch. A member treats records with this append time or a
+        /// later one as appended after the group's creation.
         began_ms: i64,
         /// Partitions with this id or a higher one were created after the group.
         first_new_partition: PartitionId,
@@ -296,7 +296,7 @@ tables! {
 
     /// One page of a group's partitions.
     GroupOffsetsReply, GroupOffsetsReplyArgs {
-        /// Ordered by id.
+        /// The partitions, ordered by id.
         partitions: Vec<GroupPartition>,
         /// Whether more partitions follow this page.
         more: bool,
@@ -366,7 +366,7 @@ tables! {
         epoch: i32,
         /// Progress of the rebalance.
         state: GroupState,
-        /// Ordered by id.
+        /// The members, ordered by id.
         members: Vec<GroupMember>,
         /// Topics that members subscribe to by name but that do not exist, at most [`MISSING_TOPICS_MAX`].
         missing_topics: Vec<String>,
@@ -398,8 +398,8 @@ tables! {
         state: GroupState,
         /// Number of members.
         members: u32,
-        /// Set for a group that uses Kafka's classic protocol, for example to `consumer` or `connect`. Empty if the
-        /// coordinator assigns the partitions.
+        /// The protocol type of a group that uses Kafka's classic protocol, such as `consumer` or `connect`. Empty if
+        /// the coordinator assigns the partitions.
         protocol_type: String,
         /// The account that pays for the group's memory.
         account: String,
@@ -409,7 +409,7 @@ tables! {
 
     /// One page of the groups in a coordinator partition.
     GroupListReply, GroupListReplyArgs {
-        /// Ordered by name.
+        /// The groups, ordered by name.
         groups: Vec<GroupSummary>,
         /// Whether more groups follow this page.
         more: bool,

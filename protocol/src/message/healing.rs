@@ -10,7 +10,7 @@ use crate::malformed::MalformedError;
 /// What self-healing is currently doing, or why it is doing nothing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum HealingState {
-    /// The controller has `cluster.replace_after_ms = 0`.
+    /// Self-healing is disabled, because the controller has `cluster.replace_after_ms = 0`.
     #[default]
     Off,
     /// An operator has paused self-healing.

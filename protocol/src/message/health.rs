@@ -79,7 +79,7 @@ tables! {
         broker: BrokerId,
         /// `host:port`, as advertised. Empty if unknown.
         address: String,
-        /// Whether the responding broker is receiving its reports.
+        /// Whether the responding broker is receiving the other broker's reports.
         is_reachable: bool,
     };
 
@@ -103,14 +103,14 @@ tables! {
     HealthReply, HealthReplyArgs {
         /// The responding broker.
         broker: BrokerId,
-        /// Sorted with the most severe first, at most [`FINDINGS_MAX`]. Empty if the cluster is healthy.
+        /// The problems, sorted with the most severe first. At most [`FINDINGS_MAX`]. Empty if the cluster is healthy.
         findings: Vec<Finding>,
         /// All other brokers of the cluster, at most [`BROKERS_MAX`].
         peers: Vec<Peer>,
         /// A sentence about hot partitions that share a lane, which no rebalancing can separate. Empty if there are
         /// none. This does not count as a problem, since nothing is failing.
         uneven_load: String,
-        /// `None` if the cluster has no bucket.
+        /// Tiered storage activity. `None` if the cluster has no bucket.
         bucket: Option<BucketActivity>,
         /// The busiest topics of each lane, at most [`TOPIC_LOADS_MAX`]. `None` if the broker is too old to report
         /// them.

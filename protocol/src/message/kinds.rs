@@ -121,15 +121,15 @@ frame_kinds! {
         AuthResponse = 7;
         /// Starts another login on an open connection, to extend its lifetime.
         Reauthenticate = 8;
-        /// Request to append a batch to a partition. Fixed control.
+        /// Request to append a batch to a partition. The control part has a fixed layout.
         Produce = 16;
-        /// Acknowledgment of an appended batch. Fixed control.
+        /// Acknowledgment of an appended batch. The control part has a fixed layout.
         ProduceAck = 17;
         /// Asks whether a batch has arrived: a `Produce` with only the header of the batch.
         ProduceQuery = 22;
-        /// The first frame between two brokers. Fixed control.
+        /// The first frame between two brokers. The control part has a fixed layout.
         PeerHello = 128;
-        /// The reply to a `PeerHello`. Fixed control.
+        /// The reply to a `PeerHello`. The control part has a fixed layout.
         PeerHelloReply = 129;
         /// A Raft message for the metadata group.
         PeerMetadata = 130;
@@ -152,7 +152,7 @@ frame_kinds! {
         PeerRelay = 138;
         /// A message between a transaction coordinator and a lane.
         PeerTransaction = 139;
-        /// A step in taking the cut for a restore point, or a lane's reply to it.
+        /// A request for one step in taking the cut for a restore point, or a lane's reply to such a request.
         PeerCut = 140;
     }
 }

@@ -9,7 +9,7 @@ use super::{TABLES_MAX, check, message, read_root, sealed, text};
 use crate::generated::session as wire;
 use crate::malformed::MalformedError;
 
-/// Maximum length of one SASL message. It must fit a token with many claims.
+/// Maximum length of one SASL message, large enough for a token with many claims.
 pub const CREDENTIALS_BYTES_MAX: usize = 12 << 10;
 
 /// Defines a message that contains only SASL bytes.

@@ -241,7 +241,7 @@ macro_rules! message {
 }
 pub(crate) use message;
 
-/// The only entry point for reading tables: it verifies them within tight limits.
+/// Verifies a table within tight limits, and returns it. This is the only entry point for reading tables.
 fn read_root<'a, T>(control: &'a [u8], tables_max: usize) -> Result<T::Inner, MalformedError>
 where
     T: 'a + Follow<'a> + Verifiable,
@@ -251,7 +251,8 @@ where
     read_root_within::<T>(control, tables_max, 2)
 }
 
-/// The verifier may visit at most `visits_max` times as many bytes as the control part has, plus 256.
+/// Reads the root table, and lets the verifier visit at most `visits_max` times as many bytes as the control part has,
+/// plus 256.
 fn read_root_within<'a, T>(
     control: &'a [u8],
     tables_max: usize,

@@ -36,7 +36,7 @@ pub enum Operation {
         replicas: Vec<BrokerId>,
     },
     /// Removes a broker from the cluster, whether or not it is running. The broker must not have any replicas.
-    /// Afterwards, only a broker with an empty data directory can join under its id.
+    /// Afterwards, only a broker with an empty data directory can join under the removed broker's id.
     Remove {
         /// The broker.
         broker: BrokerId,
@@ -51,11 +51,11 @@ pub enum Operation {
     },
     /// Records the target replication factor. `Replace` then brings each lane to that factor.
     SetReplicas {
-        /// 1, 3, 5 or 7, and at most the number of brokers.
+        /// The replication factor: 1, 3, 5 or 7, and at most the number of brokers.
         count: u8,
     },
     /// Moves a replica to another data directory on the same broker. The replica keeps serving until nearly all of its
-    /// data is copied. If its directory is lost, it is rebuilt from the other replicas.
+    /// data is copied. If its directory is lost, the replica is rebuilt from the other replicas.
     MoveReplica {
         /// The lane.
         lane: LaneId,
@@ -66,16 +66,17 @@ pub enum Operation {
     },
     /// Makes all replicas erase the data of deleted topics from their files.
     Erase {
-        /// The lanes that held those topics. An empty list means all lanes.
+        /// The lanes that held the deleted topics. An empty list means all lanes.
         lanes: Vec<LaneId>,
     },
     /// Sets the rate at which a replica is copied to another broker or disk. Also applies to copies in progress.
     SetCopyRate {
-        /// The lane's new records are sent on top of this rate, so every copy eventually finishes. Values below 64 KiB
-        /// are raised to 64 KiB.
+        /// The copy rate. The lane's new records are sent on top of this rate, so copying always finishes eventually.
+        /// Values below 64 KiB are raised to 64 KiB.
         bytes_per_second: u64,
     },
-    /// Raises the cluster version. Broker releases that do not support it can no longer run in this cluster.
+    /// Raises the cluster version. Broker releases that do not support the new version can no longer run in this
+    /// cluster.
     Upgrade {
         /// The new version. A version that the cluster has already reached has no effect.
         version: u16,
@@ -219,7 +220,7 @@ pub enum FailedPrecondition {
         "broker {broker} leads lane {lane} and is not among the new replicas: transfer the leadership first"
     )]
     LeaderNotInNewReplicas { lane: LaneId, broker: BrokerId },
-    /// Too few current replicas remain. The lane would be unavailable until the new replicas have copied it.
+    /// Too few current replicas remain. The lane would be unavailable until the new replicas have copied its data.
     #[error(
         "lane {lane} would stop until the new replicas are caught up: replace one replica at a time"
     )]

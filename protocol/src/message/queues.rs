@@ -21,8 +21,8 @@ use crate::malformed::MalformedError;
 pub const QUEUE_RECORDS_MAX: u32 = 1_000;
 /// Estimated heap size of a record, excluding its key, value and headers.
 const RECORD_HEAP_BYTES: usize = 224;
-/// Maximum number of headers in one reply. It follows from the limit of 16 MiB on the total [`QueueRecord::heap_bytes`]
-/// of the reply's records.
+/// Maximum number of headers in one reply. This number follows from the limit of 16 MiB on the total
+/// [`QueueRecord::heap_bytes`] of the reply's records.
 const REPLY_HEADERS_MAX: usize = (16 << 20) / size_of::<QueueHeader>();
 /// Maximum number of queues on one topic.
 pub const QUEUES_PER_TOPIC_MAX: usize = 64;
@@ -47,11 +47,11 @@ pub mod queue_headers {
     pub const NOT_BEFORE_MS: &str = "corelog-not-before-ms";
     /// Only the queue with this name delivers the record.
     pub const ONLY_QUEUE: &str = "corelog-only-queue";
-    /// In a dead letter: `topic/queue/partition/offset` of the original.
+    /// Set in a dead letter to the `topic/queue/partition/offset` of the original record.
     pub const ORIGIN: &str = "corelog-origin";
-    /// In a dead letter: why the queue gave up on the record.
+    /// Set in a dead letter to the reason why the queue gave up on the record.
     pub const REASON: &str = "corelog-reason";
-    /// In a dead letter: how many times the record was delivered.
+    /// Set in a dead letter to the number of times that the record was delivered.
     pub const DELIVERIES: &str = "corelog-deliveries";
     /// Set in a dead letter that omits the original's key, value and headers because they did not fit.
     pub const TRUNCATED: &str = "corelog-truncated";
@@ -99,7 +99,8 @@ pub enum LeaseEnd {
     /// The lease does not belong to this queue, or ended too long ago.
     #[default]
     Unknown,
-    /// An earlier acknowledgment ended the lease. If this one is a retry, its first attempt succeeded.
+    /// An earlier acknowledgment ended the lease. If the refused acknowledgment is a retry, its first attempt
+    /// succeeded.
     Answered,
     /// The deadline has passed without a renewal.
     Expired,
@@ -181,16 +182,16 @@ tables! {
         leases_max: u32 = 2_000,
         /// Delay after a record's first release. It doubles with each delivery. Default 1 s.
         backoff_ms: u32 = 1_000,
-        /// Upper bound on that delay. Default 1 minute.
+        /// Upper bound on the redelivery delay. Default 1 minute.
         backoff_ms_max: u32 = 60_000,
         /// Delay for records without a delay header, counted from their append time.
         delay_ms: u32,
         /// If set, a record is delivered only after all earlier records with the same key in its partition are
         /// finished.
         order_by_key: bool,
-        /// The topic that receives a copy of each rejected record, or empty for none. It must not be compacted. Brokers
-        /// create it if necessary, but only add partitions to it if its name ends in `.dead`. In a reply it may be
-        /// [`HIDDEN_TOPIC`].
+        /// The topic that receives a copy of each rejected record, or empty for none. The topic must not be compacted.
+        /// Brokers create it if necessary, but add partitions to it only if its name ends in `.dead`. In a reply, this
+        /// field may be [`HIDDEN_TOPIC`].
         dead_letter_topic: String,
         /// Memory for a partition's upcoming records, if the shard can spare it. Default 32 MiB.
         window_bytes: u32 = 32 << 20,
@@ -225,9 +226,9 @@ tables! {
 
     /// A header of a leased record.
     QueueHeader, QueueHeaderArgs {
-        /// Names may repeat.
+        /// The header's name. Names may repeat.
         name: String,
-        /// `None` means null.
+        /// The header's value, or `None` for null.
         value: Option<Vec<u8>>,
     };
 
@@ -237,13 +238,13 @@ tables! {
         offset: Offset,
         /// Delivery count, starting at 1.
         deliveries: u32,
-        /// Set by the producer, in ms since the Unix epoch.
+        /// The timestamp that the producer set, in ms since the Unix epoch.
         timestamp_ms: i64,
-        /// `None` means null.
+        /// The record's key, or `None` for null.
         key: Option<Vec<u8>>,
-        /// `None` means null.
+        /// The record's value, or `None` for null.
         value: Option<Vec<u8>>,
-        /// In the producer's order.
+        /// The record's headers, in the producer's order.
         headers: Vec<QueueHeader>,
     } where it {
         it.offset.0 < u64::MAX => "queue: an offset is out of range",
@@ -253,7 +254,7 @@ tables! {
     QueuePending, QueuePendingArgs {
         /// Position in the partition.
         offset: Offset,
-        /// Deliveries so far.
+        /// Number of deliveries so far.
         deliveries: u32,
         /// The record's state.
         state: PendingState,
@@ -267,27 +268,27 @@ tables! {
     QueueStatus, QueueStatusArgs {
         /// Name of the queue.
         queue: String,
-        /// Always present.
+        /// The queue's settings. Always present.
         settings: Option<QueueSettings>,
-        /// Never delivered, including delayed records.
+        /// Records that have never been delivered, including delayed ones.
         waiting: u64,
-        /// Held by workers.
+        /// Records that workers currently hold.
         leased: u64,
-        /// Waiting for redelivery.
+        /// Records that are waiting for redelivery.
         retrying: u64,
-        /// Waiting to be copied to the dead-letter topic.
+        /// Records that are waiting to be copied to the dead-letter topic.
         rejecting: u64,
-        /// Accepted since the queue was created.
+        /// Records accepted since the queue was created.
         accepted: u64,
-        /// Rejected by a worker, or after reaching the delivery limit.
+        /// Records that were rejected by a worker, or that reached the delivery limit.
         rejected: u64,
-        /// Removed by retention, compaction or trimming before they were finished.
+        /// Records that retention, compaction or trimming removed before they were finished.
         expired: u64,
-        /// Corrupt on every replica, impossible to decompress, or too large for the broker's memory.
+        /// Records that are corrupt on every replica, impossible to decompress, or too large for the broker's memory.
         unreadable: u64,
         /// The unfinished records with the lowest offsets, as many as requested.
         oldest: Vec<QueuePending>,
-        /// Canceled or purged by an operator.
+        /// Records that an operator canceled or purged.
         canceled: u64,
         /// The part of `waiting` that is not due yet. A record may drop out of this count early, by up to 2 % of its
         /// delay.
@@ -298,9 +299,10 @@ tables! {
         /// How long the next record has been due and waiting for a worker. Like `uncounted`, this relies on the scan
         /// for due times, which runs only while status requests keep asking for `oldest` records.
         overdue_ms: u64,
-        /// Whether the queue is holding back records because its state has used up its share of `memory.shard_bytes`.
+        /// Whether the queue is holding back records because the queue's state has used up its share of
+        /// `memory.shard_bytes`.
         is_out_of_memory: bool,
-        /// All lower offsets are finished.
+        /// The offset below which all records are finished.
         first_unfinished: Offset,
         /// The stored settings, if a share group's configs override them in `settings`.
         own_settings: Option<QueueSettings>,
@@ -314,13 +316,14 @@ tables! {
         partition: PartitionId,
         /// Name of the queue.
         queue: String,
-        /// Applied in order.
+        /// The acknowledgments, which are applied in order.
         acks: Vec<QueueAck>,
-        /// With 0, the request only acknowledges.
+        /// Maximum number of records to lease. With 0, the request only acknowledges.
         records_max: u32,
         /// Reserved. Clients send false, and brokers ignore it.
         pipelined: bool,
-        /// The worker's random id. Its leases end if its connection stays closed. With 0, the new lease is detached.
+        /// The worker's random id. The worker's leases end if its connection stays closed. With an id of 0, the new
+        /// lease is detached.
         worker: u64,
         /// Sequence number of this fetch among the worker's fetches from this partition.
         number: u64,
@@ -365,7 +368,7 @@ tables! {
         lease: u64,
         /// Length of the lease, counted from when this reply was sent.
         lease_ms: u32,
-        /// Redeliveries first, then by due time.
+        /// The leased records: redeliveries first, then the others by due time.
         records: Vec<QueueRecord>,
         /// Whether another fetch would probably return records.
         more: bool,
@@ -390,7 +393,7 @@ tables! {
         partition: PartitionId,
         /// Name of the queue, see [`is_queue_name`].
         queue: String,
-        /// Always present.
+        /// The queue's settings. Always present.
         settings: Option<QueueSettings>,
         /// If false, an existing queue keeps its settings.
         replace: bool,
@@ -416,7 +419,7 @@ tables! {
         partition: PartitionId,
         /// Name of the queue.
         queue: String,
-        /// If set, a later queue with this name also delivers the records that this one has finished.
+        /// If set, a later queue with this name also delivers the records that the deleted queue has finished.
         forget: bool,
     } where it {
         is_queue_name(&it.queue) => "queue: invalid name",
@@ -428,7 +431,7 @@ tables! {
         partition: PartitionId,
         /// Name of the queue.
         queue: String,
-        /// The change.
+        /// Whether to release or to cancel the records.
         action: EditAction,
         /// Offset of the first record.
         first: Offset,
@@ -456,7 +459,7 @@ tables! {
 
     /// The requested queues that exist in the partition.
     QueueDescribeReply, QueueDescribeReplyArgs {
-        /// Ordered by name.
+        /// The status of each queue, ordered by name.
         queues: Vec<QueueStatus>,
         /// Whether the request created, altered or deleted the queue.
         changed: bool,
@@ -529,7 +532,8 @@ impl QueueRecord {
 }
 
 impl QueueStatus {
-    /// The settings without a share group's overrides. Copies and alterations start from these.
+    /// Returns the stored settings, without a share group's overrides. Use these as the basis for copying or altering
+    /// the queue's settings.
     #[must_use]
     pub fn stored_settings(&self) -> Option<QueueSettings> {
         self.own_settings.clone().or_else(|| self.settings.clone())

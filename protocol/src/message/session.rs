@@ -106,7 +106,7 @@ impl Hello {
     }
 }
 
-/// Omits the credentials.
+/// Formats the hello without its credentials.
 impl fmt::Debug for Hello {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Hello")
@@ -162,7 +162,8 @@ pub struct HelloReply {
     pub software: String,
     /// Identifies this connection within its shard, for [`Hello::replaces`]. 0 if it has no id.
     pub connection: u64,
-    /// With SCRAM: the server's last message, for [`ClientExchange::finish`](crate::scram::ClientExchange::finish).
+    /// The server's last message in a SCRAM login, for
+    /// [`ClientExchange::finish`](crate::scram::ClientExchange::finish).
     pub proof: Vec<u8>,
     /// The identity of the session, such as `User:shop`. Empty if the broker has no logins.
     pub principal: String,
@@ -234,7 +235,8 @@ pub struct ErrorReply {
     pub request_kind: u8,
     /// Suggested delay before a retry, or 0 for none.
     pub retry_after_ms: u32,
-    /// With [`ErrorCode::Unsupported`]: the oldest and newest supported protocol version. Otherwise (0, 0).
+    /// The oldest and newest supported protocol version if the code is [`ErrorCode::Unsupported`], and (0, 0)
+    /// otherwise.
     pub versions: (u16, u16),
     /// The affected topic, if any.
     pub topic: Option<String>,
@@ -244,7 +246,8 @@ pub struct ErrorReply {
     pub offset: Option<Offset>,
     /// Human-readable explanation. The encoder truncates it to [`STRING_BYTES_MAX`].
     pub message: String,
-    /// With [`ErrorCode::AccessDenied`]: the permission that the request lacked, if the broker reports it.
+    /// The permission that the request lacked, if the code is [`ErrorCode::AccessDenied`] and the broker reports the
+    /// permission.
     pub denial: Option<Denial>,
 }
 

@@ -58,7 +58,7 @@ impl SlowOutcome {
 tables! {
     /// Request for the responding broker's slowest produce requests.
     SlowRequests, SlowRequestsArgs {
-        /// Only requests that ended at most this long ago.
+        /// Restricts the reply to requests that ended at most this long ago.
         within_ms: u32,
     };
 
@@ -68,7 +68,7 @@ tables! {
         age_ms: u32,
         /// The shard that handled the request.
         shard: ShardId = ShardId(0),
-        /// Empty if the topic is deleted, or the request was not read.
+        /// Name of the topic. Empty if the topic is deleted, or the request was not read.
         topic: String,
         /// Number of the partition within its topic.
         partition: u32,
@@ -78,7 +78,7 @@ tables! {
         outcome: SlowOutcome,
         /// Total time of all stages, plus any preceding wait for a leader or for memory.
         total_us: u32,
-        /// In the order of [`StageTimes::NAMES`](crate::produce::StageTimes::NAMES).
+        /// Time spent in each stage, in the order of [`StageTimes::NAMES`](crate::produce::StageTimes::NAMES).
         stages_us: Vec<u32>,
         /// How long the request overlapped with each [`Disturbance`]. Disturbances may overlap each other.
         coincided_us: Vec<u32>,
@@ -90,7 +90,7 @@ tables! {
     SlowRequestsReply, SlowRequestsReplyArgs {
         /// False if recording is disabled in the broker's settings.
         is_recording: bool,
-        /// Slowest first.
+        /// The requests, slowest first.
         requests: Vec<SlowRequest>,
     } where it {
         it.requests.len() <= SLOW_REQUESTS_MAX => "slow requests: too many",

@@ -42,8 +42,8 @@ tables! {
     DirectoryFiles, DirectoryFilesArgs {
         /// Path on the broker's host. Empty if the broker no longer has the directory.
         path: String,
-        /// Size of all files in it, including those that belong to no replica. May be up to a few minutes old in a
-        /// large directory.
+        /// Size of all files in the directory, including those that belong to no replica. May be up to a few minutes
+        /// old in a large directory.
         bytes: u64,
     };
 }
@@ -67,8 +67,8 @@ pub struct SpaceReply {
     pub topics: Vec<TopicSpace>,
     /// If more topics follow, request them by passing this id as [`Space::topics_from`].
     pub topics_next: Option<TopicId>,
-    /// With [`Space::in_bucket`], the number of lanes included in the topic sizes. The first request only starts
-    /// measuring a lane's size in the bucket, so repeat the request until all lanes are included.
+    /// Number of lanes included in the topic sizes, if the request set [`Space::in_bucket`]. The first request only
+    /// starts measuring a lane's size in the bucket, so repeat the request until all lanes are included.
     pub lanes_counted: u32,
 }
 
@@ -79,7 +79,7 @@ pub struct DirectorySpace {
     pub live: u64,
     /// Expired and deleted records, and padding, whose space has not been reclaimed yet.
     pub dead: u64,
-    /// Preallocated for future records.
+    /// Space that is preallocated for future records.
     pub reserved: u64,
     /// Size of the files that are waiting for the cleaner. Also counted in `live` and `dead`.
     pub cleanable: u64,

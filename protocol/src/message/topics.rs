@@ -198,7 +198,8 @@ pub struct PartitionPlace {
     pub epoch: Epoch,
 }
 
-/// Tables of a reply: the reply itself, the topic, its cleanup settings, its configs, and its brokers.
+/// Maximum number of tables in a topic reply: the reply itself, the topic, its cleanup settings, its configs, and the
+/// brokers.
 const TOPIC_TABLES_MAX: usize = 3 + TOPIC_CONFIGS_MAX + BROKERS_MAX;
 
 fn topic_from_wire(topic: Option<wire::TopicInfo<'_>>) -> Result<TopicInfo, MalformedError> {
@@ -449,7 +450,7 @@ impl sealed::Table for TopicAlter {
 }
 
 topic_reply! {
-    /// The topic with its new settings. All shards already use them.
+    /// The reply with the altered topic. All shards already use the new settings.
     TopicAlterReply, TopicAlterReplyArgs
 }
 

@@ -170,7 +170,7 @@ tables! {
         offset: Offset,
         /// Leader epoch of the last processed record. 0 if unknown.
         leader_epoch: Epoch,
-        /// Records that were deleted before the group read them.
+        /// Number of records that were deleted before the group read them.
         lost: u64,
     };
 
@@ -186,17 +186,17 @@ tables! {
         atomic_number: u64,
         /// Whether an earlier attempt of this request may have arrived.
         sent_before: bool,
-        /// At most [`TRANSACTION_PAGE_MAX`].
+        /// The batches to write, at most [`TRANSACTION_PAGE_MAX`].
         batches: Vec<TransactionBatch>,
-        /// At most [`QUEUE_RECORDS_MAX`].
+        /// The jobs to accept, at most [`QUEUE_RECORDS_MAX`].
         acceptances: Vec<TransactionAcceptance>,
         /// The group that the offsets belong to. Empty if there are no offsets.
         group: String,
-        /// The member that owns their partitions. May only be empty if the group has no members.
+        /// The group member that owns the partitions in `offsets`. May only be empty if the group has no members.
         member: String,
         /// The member's current epoch.
         member_epoch: i32,
-        /// At most [`GROUP_PAGE_MAX`].
+        /// The group offsets to commit, at most [`GROUP_PAGE_MAX`].
         offsets: Vec<TransactionOffset>,
     } where it {
         is_producer(it.producer, it.epoch) => "transaction: producer id or epoch out of range",
@@ -227,24 +227,24 @@ tables! {
     TransactionStatus, TransactionStatusArgs {
         /// The transactional id.
         id: String,
-        /// Its current producer id.
+        /// The current producer id of the transactional id.
         producer: ProducerId = ProducerId::NONE,
-        /// Its current epoch.
+        /// The current epoch of the transactional id.
         epoch: u16,
-        /// The state of its latest transaction.
+        /// The state of the id's latest transaction.
         state: TransactionState,
-        /// The timeout of its transactions.
+        /// The timeout of the id's transactions.
         timeout_ms: u32,
         /// When the unfinished transaction began, in ms since 1970. 0 if there is none.
         began_ms: i64,
-        /// One partition id for each lane in which the transaction is unfinished: that of the first partition that the
-        /// transaction wrote to in that lane.
+        /// One partition id for each lane in which the transaction is unfinished. Each lane is represented by the first
+        /// of its partitions that the transaction wrote to.
         partitions: Vec<u32>,
     };
 
     /// The reply to a [`TransactionList`]. It contains only the ids that the client may describe.
     TransactionListReply, TransactionListReplyArgs {
-        /// Ordered by id.
+        /// The status of each transactional id, ordered by id.
         transactions: Vec<TransactionStatus>,
         /// Whether more ids follow.
         more: bool,
@@ -262,21 +262,22 @@ tables! {
     PartitionProducer, PartitionProducerArgs {
         /// The producer id.
         producer: ProducerId = ProducerId::NONE,
-        /// The epoch of its last batch.
+        /// The epoch of the producer's last batch.
         epoch: u16,
-        /// The sequence of its last record.
+        /// The sequence of the producer's last record.
         last_sequence: u32,
-        /// Append time of its last batch, in ms since 1970.
+        /// Append time of the producer's last batch, in ms since 1970.
         last_append_ms: i64,
-        /// Whether it has records of an unfinished transaction in the partition.
+        /// Whether the producer has records of an unfinished transaction in the partition.
         is_open: bool,
-        /// The first of those records.
+        /// Offset of the first record of the producer's unfinished transaction.
         first_offset: Offset,
     };
 
     /// The reply to a [`TransactionProducers`].
     TransactionProducersReply, TransactionProducersReplyArgs {
-        /// At most [`TRANSACTION_PAGE_MAX`]. Those with an unfinished transaction come first, oldest first.
+        /// The producers, at most [`TRANSACTION_PAGE_MAX`]. Those with an unfinished transaction come first, oldest
+        /// first.
         producers: Vec<PartitionProducer>,
     };
 }

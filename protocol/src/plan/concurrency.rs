@@ -62,7 +62,8 @@ pub fn steps_to_begin<'a>(
 struct Copies {
     sent: BTreeMap<BrokerId, usize>,
     received: BTreeMap<BrokerId, usize>,
-    /// A lane up to this size is copied within a second, so it does not count toward the limit.
+    /// Size threshold for a small lane. A lane up to this size is copied within a second, so it does not count toward
+    /// the limit.
     small_bytes: u64,
 }
 

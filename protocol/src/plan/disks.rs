@@ -22,7 +22,8 @@ pub(super) fn disks_of(status: &ClusterStatusReply, broker: &BrokerStatus) -> Op
     working.map(disk).collect::<Option<_>>().map(Disks).filter(|_| !broker.disks.is_empty())
 }
 
-/// Steps that wait for the moves between this broker's disks.
+/// Returns a step for each move that is in progress between this broker's disks, so that the plan waits for those
+/// moves.
 fn unfinished_moves(
     status: &ClusterStatusReply,
     broker: BrokerId,

@@ -15,7 +15,7 @@ use crate::message::{ClusterStatusReply, LaneStatus, Operation, ReplicaStatus};
 pub struct Repair {
     /// At most one step for each lane.
     pub steps: Vec<Operation>,
-    /// If a lane with a lost replica got no step, the reason.
+    /// The reason why a lane with a lost replica got no step, if there is such a lane.
     pub obstacle: Option<NoPlan>,
 }
 
@@ -143,7 +143,7 @@ impl Model {
             return Err(NoPlan::NoQuorum { lane });
         }
 
-        // Prefer another broker, because the old replica then stays until its replacement is complete.
+        // Prefer another broker, because the old replica is then kept until its replacement is complete.
         let target = self.best_target(lane, Some(broker)).ok_or(NoPlan::NoPlace { lane, broker });
         match target.and_then(|target| self.take_space(lane, target).map(|()| target)) {
             Ok(target) => {

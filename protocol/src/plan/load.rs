@@ -44,13 +44,14 @@ impl Model {
         loads
     }
 
-    /// Whether the cluster is under any load. Uses the mean, because transfers do not change it.
+    /// Whether the cluster is under any load. Uses the mean load, because leadership transfers do not change the mean.
     pub(super) fn is_loaded(&self) -> bool {
         let total = self.loads().into_values().fold(0, u64::saturating_add);
         total > LOAD_NOISE * self.candidates.len() as u64
     }
 
-    /// A lane with a leader and an unknown load. Ignores lanes with a single replica, which cannot be transferred.
+    /// Returns a lane that has a leader but whose load is unknown. Ignores single-replica lanes, whose leadership
+    /// cannot be transferred.
     pub(super) fn lane_without_load(&self) -> Option<LaneId> {
         let is_measured =
             |lane: &Lane| lane.load.is_some() || lane.replicas.len() < 2 || lane.leader.is_none();
@@ -111,7 +112,7 @@ impl Model {
             }
         }
 
-        // A lane that has a core of its own stays there.
+        // Only a core that leads more than one lane may give one up. A lane that has a core to itself stays there.
         let mut crowded: Vec<(Core, usize)> = counts.clone().into_iter().collect();
         crowded.retain(|(_, count)| *count > 1);
         crowded.sort_by_key(|(_, count)| Reverse(*count));

@@ -87,7 +87,7 @@ pub enum NoPlan {
     NoRoom {
         /// Lane of the replica.
         lane: LaneId,
-        /// The broker that would get it.
+        /// The broker that would get the replica.
         broker: BrokerId,
     },
     /// The free space of this broker's disks is unknown. Temporary: a running broker reports it every few seconds.
@@ -116,12 +116,12 @@ impl NoPlan {
     }
 }
 
-/// Steps that remove a broker from the cluster. It is drained if it is alive, its replicas move to the brokers `onto`
-/// (or to any, if `onto` is empty), and then it is removed.
+/// Steps that remove a broker from the cluster. The broker is drained if it is alive, its replicas move to the brokers
+/// `onto` (or to any broker, if `onto` is empty), and then the broker is removed.
 ///
-/// A replica goes to a rack without another replica of the lane, if possible. Among those brokers it goes to the one
-/// with the fewest replicas per core. It takes the old replica's place in the leader preference order, so the lanes
-/// that the broker led are spread over the remaining ones.
+/// A replica goes to a rack without another replica of the lane, if possible. Among the brokers in such racks, the one
+/// with the fewest replicas per core is chosen. The new replica takes the old replica's place in the leader preference
+/// order, so the lanes that the removed broker led are spread over the remaining brokers.
 ///
 /// # Errors
 /// [`NoPlan`] says why there is no plan.
@@ -172,8 +172,8 @@ pub fn plan_removal(
             steps.push(wait);
         }
         let Some(at) = at else { continue };
-        // A lane with at most two replicas is a single-replica lane that is being moved. It keeps its other replica, so
-        // the one on this broker needs no replacement.
+        // A lane with at most two replicas is a single-replica lane that is being moved. The lane keeps its other
+        // replica, so the one on this broker needs no replacement.
         if lane.replicas.len() <= 2 {
             model.remove(lane.lane, broker);
         } else {
@@ -212,7 +212,7 @@ pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPla
         return Err(NoPlan::ControllerUnreachable);
     }
 
-    // Moves between brokers change disk usage, so disk moves are only planned once those are done.
+    // Moves between brokers change disk usage, so disk moves are only planned once the moves between brokers are done.
     let steps = plan_brokers(Model::of(status)?, status, usize::MAX)?;
     if steps.is_empty() { disks::plan_disk_balance(status) } else { Ok(steps) }
 }
@@ -240,7 +240,7 @@ fn plan_brokers(
         let at = model.lanes[&lane].replicas.iter().position(|id| *id == from);
         let Some(at) = at else { break };
         if model.lanes[&lane].leader == Some(from) {
-            // A reassignment keeps the leader, so leadership is transferred first.
+            // A reassignment does not change the leader, so transfer leadership away from this replica first.
             let Some(leads) = model.next_leader(lane, from) else { break };
             steps.push(model.transfer(lane, leads));
         }
@@ -354,7 +354,7 @@ impl Model {
         self.layout(broker).ordinary_shards().into()
     }
 
-    /// Number of each broker's replicas in the chosen lanes. One pass serves all brokers.
+    /// Counts each broker's replicas in the chosen lanes, in a single pass for all brokers.
     fn count_replicas(&self, is_chosen: impl Fn(&Lane) -> bool) -> BTreeMap<BrokerId, usize> {
         let mut counts = BTreeMap::new();
         for lane in self.lanes.values().filter(|lane| is_chosen(lane)) {
@@ -540,8 +540,8 @@ impl Model {
         })
     }
 
-    /// Next replica to move: lane, source and target. The target has fewer replicas per core than the source, even with
-    /// the new one. Prefers the fullest source, the emptiest target, and replicas that do not lead.
+    /// Next replica to move: lane, source and target. The target has fewer replicas per core than the source, even
+    /// after the move. Prefers the fullest source, the emptiest target, and replicas that do not lead.
     fn next_leveling_move(
         &self,
         pool: Option<PoolName>,

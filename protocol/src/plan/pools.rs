@@ -37,8 +37,8 @@ impl Model {
         pooled.is_none_or(|lane| self.layout(broker).pool_running(id, lane.class) == lane.pool)
     }
 
-    /// Next replica to move off a broker that lacks its pool, as lane, source and target. The move never worsens the
-    /// lane's spread across racks.
+    /// Next replica to move off a broker that lacks the lane's pool, as lane, source and target. The move never worsens
+    /// the lane's spread across racks.
     pub(super) fn next_move_into_pool(&self) -> Option<(LaneId, BrokerId, BrokerId)> {
         for (&id, lane) in self.lanes.iter().filter(|(_, lane)| lane.pool.is_some()) {
             for &from in &lane.replicas {
@@ -61,7 +61,7 @@ impl Model {
         None
     }
 
-    /// Next lane whose preferred leader lacks the pool, and a follower that has it.
+    /// Next lane whose preferred leader lacks the lane's pool, together with a follower that has the pool.
     pub(super) fn next_transfer_into_pool(&self) -> Option<(LaneId, BrokerId)> {
         self.lanes.iter().find_map(|(&id, lane)| {
             let from = lane.replicas.first().filter(|from| !self.is_in_pool(id, **from))?;

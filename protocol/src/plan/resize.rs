@@ -13,8 +13,9 @@ const VOTERS_MAX: usize = 5;
 /// Steps that give every lane `count` replicas, one lane at a time. The lanes stay available throughout, and keep their
 /// leaders.
 ///
-/// New replicas go to racks without one, then to the brokers with the fewest replicas per core. Replicas are removed
-/// from dead and draining brokers first, then from racks with several, then from the brokers with the most.
+/// New replicas go to racks without a replica of the lane, then to the brokers with the fewest replicas per core.
+/// Replicas are removed from dead and draining brokers first, then from racks with several replicas, then from the
+/// brokers with the most replicas.
 ///
 /// # Errors
 /// [`NoPlan`] says why there is no plan.

@@ -80,7 +80,8 @@ pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing 
             Some(it) if it.leader == Some(to) && it.is_serving && it.preferred() == Some(to) => {
                 Standing::Done
             }
-            // Between two epochs, or the new leader has not reported yet.
+            // The transfer is still in progress: the lane is between two epochs, or its new leader has not yet reported
+            // that it is serving.
             Some(it)
                 if it.moving_to == Some(to)
                     || it.leader.is_none_or(|leader| leader == to && !it.is_serving) =>
@@ -178,8 +179,8 @@ fn disk_move_standing(
         return Standing::Canceled;
     };
     match replica.files.moving_to_disk {
-        // The replica must also be caught up. If its old disk was lost, it is assigned to the new disk before it has
-        // copied the lane.
+        // The replica must also be caught up. If its old disk was lost, the replica is assigned to the new disk before
+        // it has copied the lane.
         None if replica.files.disk == disk && replica.is_caught_up && lane.is_serving => {
             Standing::Done
         }

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::sasl::escape_name;
 
-/// No channel binding, and no authorization id.
+/// The GS2 header for a login without channel binding and without an authorization id.
 const HEADER: &str = "n,,";
 
 /// The client-side state of one login.

@@ -185,18 +185,18 @@ impl SaltedPassword {
     }
 }
 
-/// What a server stores for a password, for one mechanism. It is not enough to log in.
+/// The data that a server stores for a password, for one mechanism. Knowing the verifier is not enough to log in.
 ///
-/// `==` is for tests and for the metadata. A login compares in constant time.
+/// `==` is only for tests and for the metadata. A login uses a constant-time comparison instead.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Verifier {
     /// PBKDF2 salt. Any client may learn it.
     pub salt: Vec<u8>,
     /// PBKDF2 iteration count. Any client may learn it.
     pub iterations: u32,
-    /// Checks the client's proof.
+    /// The key with which the server checks the client's proof.
     pub stored_key: Vec<u8>,
-    /// Signs the server's proof.
+    /// The key with which the server signs its own proof.
     pub server_key: Vec<u8>,
 }
 
@@ -246,7 +246,7 @@ impl Verifier {
     }
 }
 
-/// Omits the keys.
+/// Formats the verifier without its keys.
 impl fmt::Debug for Verifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Verifier").field("iterations", &self.iterations).finish_non_exhaustive()
@@ -290,7 +290,8 @@ fn decode_base64(text: &str) -> Result<Vec<u8>, ScramError> {
     BASE64.decode(text).map_err(|_| ScramError::Malformed)
 }
 
-/// Turns random bytes into a nonce. It has only letters and digits, since some clients cannot parse others.
+/// Turns random bytes into a nonce. The nonce has only letters and digits, since some clients cannot parse other
+/// characters.
 fn nonce_of(random: &[u8]) -> String {
     random.iter().map(|byte| format!("{byte:02x}")).collect()
 }

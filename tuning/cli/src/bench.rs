@@ -42,9 +42,9 @@ pub struct Load {
 
 #[derive(Clone, Copy)]
 pub enum Pace {
-    /// Durable records, as fast as the broker accepts them.
+    /// Sends durable records as fast as the broker accepts them.
     Saturating,
-    /// Durable records per second.
+    /// Sends this many durable records per second.
     Durable(u64),
 }
 
@@ -176,7 +176,8 @@ impl Bench {
 }
 
 impl Load {
-    /// A producer keeps five batches in flight per partition. With four partitions, that limit is not the bottleneck.
+    /// Returns a saturating load. It uses four partitions, so that a producer's limit of five batches in flight per
+    /// partition is not the bottleneck.
     pub fn saturating(record_bytes: u64) -> Self {
         Self { pace: Pace::Saturating, record_bytes, partitions: 4 }
     }
@@ -184,7 +185,7 @@ impl Load {
     fn scenario(&self) -> String {
         let Self { pace, record_bytes, partitions } = *self;
         let schedule = match pace {
-            // 8 MiB fills the write pipelines of two lanes.
+            // Keep 8 MiB in flight, which fills the write pipelines of two lanes.
             Pace::Saturating => format!(
                 "kind = 'closed', in_flight = {}",
                 ((8 << 20) / record_bytes.max(1)).min(16_384)

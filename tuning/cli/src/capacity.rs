@@ -22,7 +22,7 @@ pub const LIGHT_RECORD_BYTES: u64 = 100;
 
 #[derive(Serialize, Deserialize)]
 pub struct Capacity {
-    /// See [`Host::title`].
+    /// Identifies the measured host: see [`Host::title`].
     pub host: String,
     /// The activity of other programs during the probe. Missing if the host was quiet.
     pub disturbance: Option<String>,
@@ -31,7 +31,7 @@ pub struct Capacity {
     pub loopback: Network,
     /// The network path to a second host.
     pub peer: Option<Network>,
-    /// Missing if the bench was not available.
+    /// Measurements of a real broker. Missing if the bench was not available.
     pub broker: Option<Broker>,
 }
 
@@ -47,10 +47,10 @@ pub struct Disk {
     pub directory: String,
     pub write_bytes_per_second: u64,
     pub read_bytes_per_second: u64,
-    /// Writes of 4 KiB, 32 in flight.
+    /// Rate of random 4 KiB writes, with 32 in flight.
     pub random_writes_per_second: u64,
     pub random_reads_per_second: u64,
-    /// `fdatasync` alone, after a write of 4 KiB.
+    /// Latency of `fdatasync` alone, after a write of 4 KiB.
     pub flush: Latency,
     pub commits: Vec<Commit>,
     pub idle_commits: Vec<IdleCommit>,
@@ -88,11 +88,11 @@ pub enum FlushMethod {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FileState {
-    /// Previously written, as in a reused or zero-filled segment.
+    /// The blocks were written before, as in a reused or zero-filled segment.
     Written,
-    /// Allocated by `fallocate`, as in a new segment.
+    /// The blocks were allocated by `fallocate`, as in a new segment.
     Reserved,
-    /// Beyond the end of the file.
+    /// The blocks are beyond the end of the file.
     Growing,
 }
 
@@ -109,9 +109,9 @@ pub struct Processor {
 #[derive(Serialize, Deserialize)]
 pub struct CoreSpeed {
     pub core: usize,
-    /// CRC32C of 64 KiB, while the core is busy.
+    /// Throughput of CRC32C over 64 KiB, while the core is busy.
     pub checksum_bytes_per_second: u64,
-    /// The same measurement right after a sleep, when the core may be running at a lower frequency.
+    /// Checksum throughput right after a sleep, when the core may be running at a lower frequency.
     pub idle_checksum_bytes_per_second: u64,
     /// A thread's wake-up delay after sleeping for a millisecond.
     pub wake_up: Latency,
@@ -121,13 +121,13 @@ pub struct CoreSpeed {
 #[derive(Serialize, Deserialize)]
 pub struct Hop {
     pub cores: [usize; 2],
-    /// The receiver polls a cache line.
+    /// Latency when the receiver polls a cache line.
     pub spinning_ns: u64,
-    /// The kernel has to wake the receiver.
+    /// Latency when the kernel has to wake the receiver.
     pub sleeping_ns: u64,
 }
 
-/// One TCP connection.
+/// Measurements of one TCP connection.
 #[derive(Serialize, Deserialize)]
 pub struct Network {
     pub bytes_per_second: u64,
@@ -230,7 +230,7 @@ impl Processor {
 }
 
 impl Latency {
-    /// Returns zeros if there are no samples.
+    /// Returns the median and the 99th percentile of the samples, or zeros if there are none.
     pub fn of(mut nanos: Vec<u64>) -> Self {
         nanos.sort_unstable();
         let at = |percent| nanos.get(nanos.len() * percent / 100).copied().unwrap_or(0);

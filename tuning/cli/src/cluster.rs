@@ -9,7 +9,8 @@ use crate::error::{Error, Result};
 use crate::host::distinct;
 use crate::{files, text};
 
-/// Brokers report topic rates for their last complete 5 s window. This interval is long enough to contain that window.
+/// The interval over which the load is read. Brokers report topic rates for their last complete 5 s window, and this
+/// interval is long enough to contain such a window.
 const INTERVAL: &str = "10s";
 
 /// The options that select a cluster's load.

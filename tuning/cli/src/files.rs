@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{Error, Result};
 
-/// Larger than the largest real input, which is `/proc/interrupts` with 1,000 cores and 5,000 interrupts.
+/// Maximum file size. It exceeds the largest real input, which is `/proc/interrupts` with 1,000 cores and 5,000
+/// interrupts.
 pub const FILE_BYTES_MAX: usize = 64 << 20;
 
 /// Reads a file smaller than [`FILE_BYTES_MAX`]. Invalid UTF-8 is replaced.

@@ -25,7 +25,7 @@ const SYSCTLS: [&str; 5] = [
 pub struct Layout {
     /// Core of each shard.
     pub cores: Vec<usize>,
-    /// Limits `cores` to its first entries. 0 means no limit.
+    /// Number of shards, which use the first entries of `cores`. 0 means no limit.
     shards: usize,
     /// The pools take the last shards, in this order.
     pub pools: Vec<Pool>,
@@ -45,7 +45,7 @@ pub struct Runtime {
     pub housekeeping_cores: Vec<usize>,
 }
 
-/// A missing key leaves the host as it is. `tuning/README.md` explains the keys.
+/// The host settings of a layout. A missing key leaves that setting unchanged. `tuning/README.md` explains the keys.
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct HostSettings {
@@ -91,8 +91,8 @@ impl Layout {
         Ok(layout)
     }
 
-    /// Reads a layout and the machine at `root`, and checks that its cores are online there. `data` overrides the
-    /// directories of the layout.
+    /// Reads a layout and the machine at `root`, and checks that the layout's cores are online on that machine. `data`
+    /// overrides the directories of the layout.
     pub fn read_with_host(path: &Path, root: &Path, data: &[PathBuf]) -> Result<(Self, Host)> {
         let mut layout = Self::read(path)?;
         let host = Host::read(root, if data.is_empty() { &layout.host.data } else { data })?;

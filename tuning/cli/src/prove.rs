@@ -12,7 +12,7 @@ use crate::host::Host;
 use crate::layout::Layout;
 use crate::{files, text};
 
-/// Stands for the broker without a layout.
+/// The argument that selects a broker without a layout.
 const DEFAULT: &str = "default";
 
 #[derive(clap::Args)]
@@ -137,7 +137,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Calls `before_turn` with 0 for A and 1 for B while the bench waits.
+/// Runs the comparison. Before each measurement, the bench waits while `before_turn` is called, with 0 for layout A and
+/// 1 for layout B.
 fn compare(
     arguments: &Arguments,
     bench: &Bench,

@@ -7,7 +7,7 @@ use std::mem;
 use super::disk::{BLOCK, Buffer};
 use super::ring::Order;
 
-/// What an acknowledgment from the bare loop guarantees.
+/// The guarantee that an acknowledgment from the bare loop gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// The batch is in memory.
@@ -32,8 +32,8 @@ impl Mode {
 pub const RECEIVE_BYTES: usize = 256 << 10;
 /// A write group is full once it reaches this size.
 const TARGET_BYTES: usize = 1 << 20;
-/// The buffer must hold a full write group plus the batches from one more socket read. That read needs less than twice
-/// its own size, because a log entry is always less than twice the size of the frame that it arrived in.
+/// The buffer must hold a full write group plus the batches from one more socket read. Those batches take less than
+/// twice the size of the read, because a log entry is always less than twice the size of the frame that it arrived in.
 const BUFFER_BYTES: usize = TARGET_BYTES + 2 * RECEIVE_BYTES;
 const IN_FLIGHT_MAX: usize = 4;
 /// A write group of this size is submitted even while earlier ones are in flight.
@@ -99,8 +99,8 @@ impl Commits {
         mem::take(&mut self.requests)
     }
 
-    /// Closes the open write group and returns its write request. If another write group is in flight, this happens
-    /// only once the open one is large enough.
+    /// Closes the open write group and returns its write request. If another write group is in flight, the open one is
+    /// closed only once it is large enough.
     pub fn close(&mut self) -> Option<Order<'static>> {
         let may_overlap = self.in_flight.len() < IN_FLIGHT_MAX && self.filled >= PIPELINE_BYTES;
         if self.requests.is_empty() || !(self.in_flight.is_empty() || may_overlap) {

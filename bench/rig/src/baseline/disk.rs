@@ -17,7 +17,7 @@ use super::{Options, Pinned, time_each};
 use crate::latency::Latencies;
 use crate::os;
 
-/// Writes in flight when the bandwidth is measured.
+/// Number of writes in flight while the bandwidth is measured.
 pub const DEPTH: usize = 4;
 
 const SIZES: [usize; 3] = [64 << 10, 256 << 10, 1 << 20];
@@ -27,7 +27,7 @@ pub(super) const BLOCK: usize = 4096;
 pub struct Device {
     /// Latency of writing and fsyncing one block.
     pub commit: Latencies,
-    /// Size of a write, and bytes per second with [`DEPTH`] writes in flight.
+    /// Pairs of write size and bandwidth, in bytes per second, measured with [`DEPTH`] writes in flight.
     pub bandwidth: Vec<(usize, f64)>,
 }
 
@@ -59,7 +59,8 @@ pub(super) fn open(folder: &Path, bytes: u64) -> Result<File> {
     let path = file_in(folder);
     prepare(folder, bytes).with_context(|| format!("cannot fill {}", path.display()))?;
     let file = open_direct(&path)?;
-    // A direct write is slower if it must first evict its pages from the page cache.
+    // Drop the file from the page cache, because a direct write is slower if it must first evict the pages that it
+    // overwrites.
     rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)?;
     Ok(file)
 }

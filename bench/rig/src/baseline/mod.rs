@@ -84,8 +84,8 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
 
     let outcome = load::run_beside(shape, &target, options.span, options.cores.load);
     if let Err(error) = &outcome {
-        // The server may still be waiting for the load to connect, so stop it with a connection that sends no hello.
-        // The failure may have started in the load or in the server, so report both errors.
+        // The server may still be waiting for the load to connect, so stop the server with a connection that sends no
+        // hello. The failure may have started in the load or in the server, so report both errors.
         _ = std::net::TcpStream::connect(target.address);
         server.join().with_context(|| {
             format!("the baseline's load failed ({error:#}), and its server too")

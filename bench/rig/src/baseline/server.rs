@@ -14,7 +14,7 @@ use super::ring::{Order, Ring};
 use super::{Mode, Options};
 use crate::load::wire;
 
-/// Level of all acknowledgments.
+/// The durability level that every acknowledgment reports.
 pub const LEVEL: Durability = Durability::LeaderDurable;
 
 /// Serves the given number of connections, and returns when the last one has closed.
@@ -144,7 +144,7 @@ impl Server<'_> {
         Ok(())
     }
 
-    /// Makes one system call for each connection.
+    /// Acknowledges these requests, with one system call per connection.
     fn acknowledge(&mut self, mut requests: Vec<Request>) -> Result<()> {
         requests.sort_by_key(|request| request.connection);
         for requests in requests.chunk_by(|first, second| first.connection == second.connection) {

@@ -10,12 +10,13 @@ use corelog_broker::{ChosenIo, IoBackend};
 
 const VARIABLE: &str = "CORELOG_RUNTIME_IO";
 
-/// Returns the environment variable, if it is set, in the form that [`Config::load`] takes.
+/// Returns `CORELOG_RUNTIME_IO`, if it is set, in the form that [`Config::load`] takes.
 pub fn variable() -> Option<(String, String)> {
     Some((VARIABLE.into(), std::env::var(VARIABLE).ok()?))
 }
 
-/// Fails if the variable has an invalid value, or requires io_uring on a host that lacks it.
+/// Chooses the I/O backend. Fails if `CORELOG_RUNTIME_IO` has an invalid value, or requires io_uring on a host that
+/// lacks it.
 pub fn choose() -> Result<ChosenIo> {
     let choice = Config::load("", variable())?.runtime.io;
     Ok(ChosenIo::new(choice)?)

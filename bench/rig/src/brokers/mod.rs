@@ -67,16 +67,16 @@ pub struct Brokers {
     /// Reserves a Kafka listener port for each broker, if Kafka ports were requested.
     kafka_ports: Option<Network>,
     program: Program,
-    /// The path is resolved before [`Self::separate_disks`] is called. After that call, a process that runs in a chroot
-    /// would get its path as seen from outside the chroot.
+    /// Path of the brokers' executable. It is resolved before [`Self::separate_disks`] is called, because after that
+    /// call, a process that runs in a chroot would get its own path as seen from outside the chroot.
     program_path: PathBuf,
     /// Contains one folder per broker.
     pub folder: PathBuf,
     /// Highest broker id assigned so far. Ids are never reused.
     last_id: u32,
-    /// Size of the file system that each broker gets when it first starts. `None`: the brokers share a disk.
+    /// Size of the file system that each broker gets when it first starts, or `None` if the brokers share a disk.
     volume_bytes: Option<u64>,
-    /// `None` if the brokers have no cluster key.
+    /// The profile with which the rig connects as an admin, or `None` if the brokers have no cluster key.
     admin_profile: Option<corelog::Profile>,
 }
 
@@ -343,7 +343,7 @@ impl Brokers {
         Ok(command)
     }
 
-    /// Waits for a broker after [`Self::launch`].
+    /// Waits until a broker that was started with [`Self::launch`] responds.
     pub fn wait_for_answer(&mut self, at: usize) -> Result<()> {
         let begin = Instant::now();
         while !self.answers(at) {
@@ -436,7 +436,7 @@ impl Brokers {
         self.failure(at, &format!("exited by itself ({status})"))
     }
 
-    /// An error with the last lines of the broker's log.
+    /// Builds an error that includes the last lines of the broker's log.
     fn failure(&self, at: usize, what: &str) -> anyhow::Error {
         let text = fs::read_to_string(self.folder(at).join("corelogd.log")).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();

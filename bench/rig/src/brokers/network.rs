@@ -33,7 +33,7 @@ impl ReservedPort {
     }
 }
 
-/// The namespaces are removed on drop.
+/// The brokers' network namespaces, which are removed on drop.
 pub struct Namespaces {
     /// Prefix of all names, different in each run.
     tag: String,
@@ -44,7 +44,8 @@ pub struct Namespaces {
 
 impl Network {
     pub fn loopback(count: usize) -> Result<Self> {
-        // Below the ephemeral ports, so that no outgoing connection takes the port of a broker that is down.
+        // Choose ports below the ephemeral range, so that no outgoing connection takes the port of a broker that is
+        // down.
         let first = 20_000 + (std::process::id() % 10_000) as u16;
         let ports: Vec<_> = (first..32_768).filter_map(ReservedPort::take).take(count).collect();
         ensure!(ports.len() >= count, "every port from 20000 to 32767 is taken");

@@ -13,7 +13,7 @@ use crate::os::run;
 /// Number of attempts to allocate the free space. Each attempt asks for 1 MiB less.
 const ATTEMPTS: u64 = 16;
 
-/// Unmounted on drop.
+/// A mounted file system, which is unmounted on drop.
 pub struct Volume {
     root: PathBuf,
 }

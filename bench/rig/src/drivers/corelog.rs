@@ -25,13 +25,13 @@ pub struct Corelog {
     addresses: Vec<SocketAddr>,
     profile: Profile,
     records: Records,
-    /// The whole cluster, including brokers whose addresses were not given.
+    /// All brokers of the cluster, including those whose addresses were not given.
     brokers: Vec<(BrokerId, SocketAddr)>,
     /// Replication factor.
     replicas: usize,
     /// Creates and describes topics.
     client: Client,
-    /// The topics that may exist, which are all those whose creation did not definitely fail.
+    /// The topics that may exist. A topic is listed unless its creation definitely failed.
     created: Mailbox<String>,
     topics: OnceLock<Arc<Topics>>,
     /// Clients for the next producers, connected before the run begins.
@@ -119,13 +119,13 @@ impl Corelog {
         Ok(topics.plan.partitions().filter_map(end).collect())
     }
 
-    /// Another reader of the run's topics.
+    /// Creates an additional reader for all partitions of the run.
     pub fn last_reader(&self) -> Result<Box<dyn Reader>> {
         let plan = &self.topics()?.plan;
         self.reader(plan, &Vec::from_iter(plan.partitions()))
     }
 
-    /// A builder with the scenario's settings, and the config of its consumers.
+    /// Returns a client builder with the scenario's settings, and the config for that client's consumers.
     fn configured(&self) -> Result<(corelog::Builder, ConsumerConfig)> {
         let mut consumer = Ok(ConsumerConfig::default());
         let builder = builder(&self.addresses, &self.profile)
@@ -275,7 +275,8 @@ impl Driver for Corelog {
     fn shards(&self) -> Result<Vec<ShardWork>> {
         let mut shards = Vec::new();
         for &(broker, address) in &self.brokers {
-            // A new client knows only this one broker, which does not respond if it was killed.
+            // Skip a broker that does not respond, because it may have been killed. The new client knows only this one
+            // address, so it cannot fall back to another broker.
             let Ok(client) = builder(&[address], &self.profile).connect() else { continue };
             let Ok(status) = client.admin().timeout(Duration::from_secs(10)).status("") else {
                 continue;
@@ -289,7 +290,8 @@ impl Driver for Corelog {
                     name: self.core_name(core_of(Leader { broker, shard: shard.shard })),
                     records: value("records_in"),
                     bytes: value("batch_bytes_in"),
-                    // A follower's write groups contain none of the records counted here.
+                    // With replication, count only the write groups written as leader, because a follower's write
+                    // groups contain none of the records counted here.
                     commits: value(if self.replicas > 1 { "commits_led" } else { "log_commits" }),
                 });
             }
@@ -335,7 +337,7 @@ fn failure(error: &corelog::Error) -> Failure {
 struct Sender {
     producer: CallbackProducer,
     topics: Arc<Topics>,
-    /// Must live as long as its producer.
+    /// The producer's client, which must live as long as the producer.
     _client: Client,
 }
 

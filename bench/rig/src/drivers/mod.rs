@@ -34,13 +34,14 @@ pub trait Driver: Send + Sync {
         anyhow::bail!("the driver {} cannot delete topics", self.about().name)
     }
 
-    /// A new client. The outcomes of its records go to `deliveries`.
+    /// Creates a producer with its own client. The outcomes of its records go to `deliveries`.
     fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>>;
 
-    /// A new client that reads these partitions from the beginning.
+    /// Creates a client that reads these partitions from the beginning.
     fn reader(&self, plan: &TopicPlan, partitions: &[Partition]) -> Result<Box<dyn Reader>>;
 
-    /// A new client that gets a share of the records: at least once each, and in any order.
+    /// Creates a client that shares the records with other such clients. Each record is delivered at least once, in any
+    /// order.
     fn shared_reader(&self, _: &TopicPlan, _: &SharedReading) -> Result<Box<dyn Reader>> {
         anyhow::bail!(
             "the driver {} has no groups or queues: remove `readers.shared`",
@@ -107,7 +108,7 @@ impl TopicPlan {
 pub struct Outgoing<'a> {
     pub id: RecordId,
     pub topic: u32,
-    /// If `None`, the client chooses.
+    /// The partition to send to. If `None`, the client chooses.
     pub partition: Option<u32>,
     pub key: Option<&'a [u8]>,
     pub value: &'a [u8],
@@ -142,7 +143,7 @@ pub trait Reader: Send {
 pub struct Record<'a> {
     pub topic: u32,
     pub partition: u32,
-    /// Offsets are contiguous within a partition.
+    /// The record's offset. Offsets are contiguous within a partition.
     pub offset: u64,
     pub key: Option<&'a [u8]>,
     pub value: Option<&'a [u8]>,
@@ -188,7 +189,7 @@ pub struct Delivery {
 pub struct Deliveries {
     pub clock: Clock,
     mailbox: Mailbox<Delivery>,
-    /// Number of records so far.
+    /// Number of records whose outcome has arrived so far.
     count: AtomicU64,
     is_awaited: AtomicBool,
     sender: OnceLock<Thread>,
@@ -221,12 +222,12 @@ impl Deliveries {
         self.mailbox.take(taken);
     }
 
-    /// Number of records so far.
+    /// Number of records whose outcome has arrived so far.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::SeqCst)
     }
 
-    /// Waits until there are more than `known` records, or the timeout expires. Only one thread may call this.
+    /// Waits until more than `known` records have an outcome, or the timeout expires. Only one thread may call this.
     pub fn wait_for_more(&self, known: u64, time: Duration) {
         self.sender.get_or_init(std::thread::current);
         self.is_awaited.store(true, Ordering::SeqCst);

@@ -89,7 +89,7 @@ fn read_segment(
             continue;
         };
         let entries = block.get(COMMIT_HEADER..length)?;
-        // Damaged entries leave a missing range.
+        // Stop at the first damaged entry. The entries that are skipped become a missing range.
         for (entry, body) in Entries::new(entries).map_while(Result::ok) {
             if !is_local(&entry) {
                 // A gap entry stands for all LSNs up to the one in its offset field.

@@ -113,7 +113,8 @@ pub fn report(result: &CheckResult, failures: &[String]) -> bool {
             .map(count);
         let [sent, mut acknowledged, refused, unknown, found, mut lost] = numbers;
         if !level.is_acknowledged() {
-            // The history counts these records as acknowledged once the client has sent them.
+            // This level has no acknowledgments. The history counts its records as acknowledged once the client has
+            // sent them, so these two counts would be misleading.
             (acknowledged, lost) = ("-".into(), "-".into());
         }
         table.row([level.name().into(), sent, acknowledged, refused, unknown, found, lost]);

@@ -27,7 +27,7 @@ pub enum Fault {
     Replace,
     Kill,
     Pause,
-    /// No connection between the broker and its peers.
+    /// The broker is cut off from its peers in both directions.
     Isolate,
     /// The peers receive nothing from the broker.
     BlockOutgoing,
@@ -60,7 +60,7 @@ impl Injector {
         let millis = match fault {
             Fault::Restart | Fault::Transfer | Fault::Replace => 0..=0,
             Fault::Drain => 0..=1000,
-            // Sometimes the broker is back before its absence is detected.
+            // Sometimes keep the broker down so briefly that it is back before its absence is detected.
             Fault::Kill if self.random.below(3) == 0 => 0..=300,
             Fault::Kill => 0..=3000,
             Fault::Pause => 1000..=3000,
@@ -83,7 +83,8 @@ impl Injector {
             Fault::Kill => brokers.kill(at),
             Fault::Pause => brokers.freeze(at, true),
             Fault::Fill => {
-                // A broker with 4 MiB segments reserves 48 MiB for metadata and for entries that free space.
+                // Leave less than 60 MiB free. For comparison, a broker with 4 MiB segments reserves 48 MiB for
+                // metadata and for entries that free space.
                 brokers.fill_disk(at, Some(self.random.below(60) << 20))?;
                 if self.random.below(2) == 0 {
                     // Startup needs a new segment, so the broker may not respond until there is space. Launch it

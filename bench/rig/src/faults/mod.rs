@@ -2,7 +2,8 @@
 //! disks, and compared with the acknowledgments.
 //!
 //! [`prove`] runs the load and the check, while its caller injects faults with an [`Injector`]. No fault here proves
-//! that the brokers fsynced, because the page cache and the device cache survive a kill. The simulator tests that.
+//! that the brokers fsynced, because the page cache and the device cache survive a kill. Only the simulator tests
+//! fsyncs.
 
 mod disk;
 mod examine;
@@ -51,7 +52,7 @@ pub fn prove(
     let (ended, finished) =
         Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
             wait_for_all(run, brokers)?;
-            // An error stops the faults but not the check. Print it now, because it may cause the check to fail.
+            // An error stops the faults but not the check. Print the error now, because it may cause the check to fail.
             let ended = faults(run, brokers, &driver).and_then(|()| wait_for_all(run, brokers));
             Ok(ended.inspect_err(|error| println!("FAILED: {error:#}")))
         })?;

@@ -10,7 +10,7 @@ const WORST: usize = 3;
 /// Outages are measured for this long after a fault, in ns.
 const WINDOW: u64 = 10_000_000_000;
 
-/// Time without an acknowledgment.
+/// A period in which a partition acknowledged no record.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Outage {
     pub length: Duration,
@@ -38,7 +38,7 @@ pub fn longest(fault: usize, times: &[u64], from: u64, until: u64) -> Option<Out
             (longest, begin) = (length, pair[0]);
         }
     }
-    // No acknowledgment after the fault.
+    // Nothing was acknowledged after the fault.
     if times.last().is_none_or(|last| *last < from) {
         (longest, begin) = (until - from, from);
     }

@@ -13,11 +13,11 @@ pub struct Location {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::Display)]
 pub enum Reader {
-    /// Reads while the run is in progress.
+    /// The consumer that reads while the run is in progress.
     #[strum(to_string = "the consumer")]
     Consumer,
-    /// Reads everything through the leaders after the run. The checker treats the result as the true contents of the
-    /// cluster.
+    /// The final reader, which reads everything through the leaders after the run. The checker treats the result as the
+    /// true contents of the cluster.
     #[strum(to_string = "the last reader")]
     Last,
     /// The log on the disk of a stopped broker.
@@ -29,31 +29,33 @@ pub enum Reader {
 #[derive(Clone, PartialEq, Eq, Debug, strum::IntoStaticStr, thiserror::Error)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Anomaly {
-    /// Missing, although acknowledged at a level that survives every fault of the run.
+    /// The record is missing, although it was acknowledged at a level that must survive every fault of the run.
     #[error("lost: {id}, acknowledged at {}", or_unknown(.acknowledged, "offset"))]
     Lost { id: RecordId, acknowledged: Option<Location> },
-    /// Acknowledged at a lower level and missing, although only planned operations took place.
+    /// The record is missing, although only planned operations took place. It was acknowledged at a level that need not
+    /// survive faults.
     #[error("dropped: {id}, acknowledged at {}", or_unknown(.acknowledged, "offset"))]
     Dropped { id: RecordId, acknowledged: Option<Location> },
-    /// Not acknowledged, though only planned operations took place.
+    /// The record was not acknowledged, although only planned operations took place.
     #[error("disturbed: {id} was not acknowledged during planned operations")]
     Disturbed { id: RecordId },
-    /// Stored twice. In streaming mode, the first location is no longer known.
+    /// The record is stored twice. In streaming mode, the first location is no longer known.
     #[error("duplicate: {id} at {second}, and before at {}", or_unknown(.first, "offset, or refused"))]
     Duplicate { id: RecordId, first: Option<Location>, second: Location },
-    /// Stored after a later record of the same stream, in the same partition.
+    /// The record is stored after a later record of the same stream, in the same partition.
     #[error("reordered: {id} at {location}, after record {after} of its stream")]
     Reordered { id: RecordId, location: Location, after: u64 },
-    /// Stored ahead of the record `other`, although `other` had already been acknowledged when this record was sent.
+    /// The record is stored before the record `other`, although `other` had already been acknowledged when this record
+    /// was sent.
     #[error("overtook: {id} at {location} was sent after the ack of {other} at {other_location}")]
     Overtook { id: RecordId, location: Location, other: RecordId, other_location: Location },
     /// The record is damaged or has the wrong key, or it was read from a topic that it had not been sent to yet.
     #[error("phantom: {reader} read {} at {location}: damaged, or not sent there", or_unknown(.id, "record"))]
     Phantom { id: Option<RecordId>, location: Location, reader: Reader },
-    /// Visible after a definite failure.
+    /// The record is visible, although sending it definitely failed.
     #[error("refused, yet there: {id} at {location}")]
     Refused { id: RecordId, location: Location },
-    /// Stored at a different location than its acknowledgment reported.
+    /// The record is stored at a different location than its acknowledgment reported.
     #[error("misplaced: {id}, acknowledged at {acknowledged}, found at {found}")]
     Misplaced { id: RecordId, acknowledged: Location, found: Location },
     /// One offset was acknowledged for two records.
@@ -78,7 +80,7 @@ pub enum Anomaly {
     /// leader's uncommitted tail.
     #[error("forked: lane {lane}, LSN {lsn}, on {reader}")]
     Forked { lane: u32, lsn: u64, reader: Reader },
-    /// Acknowledged as durable on a quorum, but found on fewer disks than that.
+    /// The record was acknowledged as durable on a quorum, but was found on fewer disks than a quorum.
     #[error("too few copies: {id} at {location} is on {copies} disks")]
     TooFewCopies { id: RecordId, location: Location, copies: u64 },
 }

@@ -88,7 +88,7 @@ impl History {
         })
     }
 
-    /// Returns the record's due time if this is the first time that it is read.
+    /// Checks a record that was read. Returns the record's due time if it has not been read before.
     fn check_record(
         &mut self,
         id: RecordId,

@@ -42,7 +42,7 @@ pub struct Content {
     pub seed: u64,
     /// Number of distinct keys in each stream, or 0 if its records have no key.
     keys: Arc<[u64]>,
-    /// Empty without a payload.
+    /// The scenario's payload, or empty if the scenario has none.
     payload: Arc<[u8]>,
 }
 

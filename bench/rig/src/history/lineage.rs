@@ -129,7 +129,8 @@ mod tests {
         (0..).zip(epochs).map(entry).collect()
     }
 
-    /// Records left on each disk, records in tails, and forks as (broker, LSN).
+    /// Returns the number of records left on each disk, the number of records in uncommitted tails, and the forks as
+    /// (broker, LSN).
     fn outcome(logs: [Log; 3]) -> (Vec<u64>, u64, Vec<(u32, u64)>) {
         let disk = |(broker, log)| Disk { broker, lanes: BTreeMap::from([(LANE, log)]) };
         let compared = compare(&(1..).zip(logs).map(disk).collect::<Vec<_>>());
@@ -155,7 +156,7 @@ mod tests {
 
     #[test]
     fn an_epoch_without_followers_is_a_tail_even_if_the_reference_has_an_older_epoch_there() {
-        // B led epoch 2 alone, from LSN 2 on; A and C had more of epoch 1, and continued it.
+        // B led epoch 2 alone, from LSN 2 on. A and C had more entries from epoch 1, and continued from those.
         let logs = [log(&[1, 1, 1, 3, 3]), log(&[1, 1, 2]), log(&[1, 1, 1, 3])];
         assert_eq!(outcome(logs), (vec![5, 2, 4], 1, vec![]));
     }

@@ -88,7 +88,7 @@ struct Sent {
 /// The outcome of a record, as the producer knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// There is no offset at level `none`, and some other brokers never report one.
+    /// The record was acknowledged. There is no offset at level `none`, and some other brokers never report one.
     Acknowledged { partition: u32, offset: Option<u64> },
     /// Definite failure: the record must never become visible.
     Refused,
@@ -110,7 +110,7 @@ struct Progress {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadBatch {
     pub base: u64,
-    /// When they were read, or `u64::MAX` if that was after the run.
+    /// When the records were read, or `u64::MAX` if they were read after the run.
     pub at: u64,
     /// An element is `None` if the record does not belong to this run. See [`Content::identify`].
     pub records: Vec<Option<RecordId>>,
@@ -127,7 +127,7 @@ impl ReadBatch {
 pub struct Reading {
     pub reader: Reader,
     pub partitions: BTreeMap<Partition, Vec<ReadBatch>>,
-    /// For the final read: each partition's high watermark, as reported by its leader.
+    /// Each partition's high watermark, as reported by its leader. Used for the final read.
     pub ends: BTreeMap<Partition, u64>,
 }
 

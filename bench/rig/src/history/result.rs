@@ -17,13 +17,13 @@ pub struct Counts {
     pub unknown: u64,
     /// Records of unknown outcome that were read.
     pub unknown_found: u64,
-    /// Missing, but acknowledged only at a level that need not survive a fault.
+    /// Records that are missing, but were acknowledged at a level that need not survive a fault.
     pub lost: u64,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct CheckResult {
-    /// By level, in the order of [`Durability::ALL`].
+    /// The counts for each level, in the order of [`Durability::ALL`].
     counts: [Counts; Durability::ALL.len()],
     /// Records that the brokers hold, according to the authoritative reader.
     pub held: u64,
@@ -39,7 +39,7 @@ pub struct CheckResult {
     /// Partitions and disks that could not be read. Losses are reported only if this is empty.
     pub unread: Vec<String>,
     pub found: BTreeMap<&'static str, u64>,
-    /// The first few examples of each kind.
+    /// The first few examples of each kind of anomaly.
     pub anomalies: Vec<Anomaly>,
 }
 

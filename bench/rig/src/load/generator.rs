@@ -36,9 +36,9 @@ struct Generator<'a> {
     start: Instant,
     measure_from: Instant,
     measure_to: Instant,
-    /// `None` in a closed loop.
+    /// The send schedule, or `None` in a closed loop.
     schedule: Option<Schedule>,
-    /// In an open loop: when the next batch is due, and its connection.
+    /// When the next batch is due, in an open loop. `turn` is the connection that will send it.
     due: Option<Instant>,
     turn: usize,
     outcome: Outcome,

@@ -75,7 +75,7 @@ pub struct Target {
     pub shard: ShardId,
     /// Connection `n` writes to the partition at index `n % partitions.len()`.
     pub partitions: Vec<PartitionId>,
-    /// Must not be `none`, which has no responses.
+    /// The durability level. It must not be `none`, which has no responses.
     pub level: Durability,
 }
 

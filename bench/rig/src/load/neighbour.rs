@@ -22,7 +22,7 @@ use crate::scenario::Neighbour;
 
 /// A distinct client name gives the noisy neighbour its own account.
 const CLIENT_NAME: &str = "neighbour";
-/// Enough to reach every lane, and so every shard.
+/// Enough partitions to reach every lane, and so every shard.
 const PARTITIONS_PER_SHARD: u32 = 4;
 
 /// With this many lookups in flight, a shard still has work while the clients are reading.

@@ -56,7 +56,7 @@ pub fn greet(socket: TcpStream, shard: ShardId) -> Result<TcpStream> {
     greet_as(socket, shard, CLIENT_NAME)
 }
 
-/// Like `greet`, but identifies itself as a different application.
+/// Like `greet`, but identifies the client as a different application.
 pub fn greet_as(mut socket: TcpStream, shard: ShardId, name: &str) -> Result<TcpStream> {
     socket.set_nodelay(true)?;
     socket.set_read_timeout(Some(ANSWER_TIME_MAX))?;

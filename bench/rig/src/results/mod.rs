@@ -65,7 +65,7 @@ pub struct Totals {
     pub service: Latencies,
     /// Time from the intended send until the consumer received the record.
     pub end_to_end: Latencies,
-    /// How late the sender was.
+    /// How long after its due time each record was sent.
     pub lag: Latencies,
     /// Time of the last acknowledgment.
     pub last_at: u64,

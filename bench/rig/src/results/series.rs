@@ -17,7 +17,8 @@ pub struct Series {
     last: (usize, Range<u64>),
 }
 
-/// The histograms have only two significant digits, because there may be hundreds of intervals.
+/// One interval of the time series. Its histograms have only two significant digits, because there may be hundreds of
+/// intervals.
 #[derive(Serialize, Deserialize)]
 pub struct Interval {
     pub due: u64,

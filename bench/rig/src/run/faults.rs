@@ -50,7 +50,7 @@ pub fn inflict(
                 let joined = brokers.add()?;
                 let client = brokers.admin_client()?;
                 // Wait until the controller sees the new broker as alive, because the balance plan would otherwise
-                // leave it out.
+                // leave that broker out.
                 let plan = |status: &ClusterStatusReply| match status.broker(brokers.id(joined)) {
                     Some(broker) if broker.is_alive == Some(true) => plan_balance(status),
                     _ => Err(NoPlan::SpaceNotKnown { broker: brokers.id(joined) }),

@@ -17,7 +17,7 @@ pub struct Jitter {
 }
 
 impl Jitter {
-    /// Uses the cores of the calling thread.
+    /// Starts the measuring thread, which runs on the same cores as the calling thread.
     pub fn start() -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
         let ends = Arc::clone(&is_over);

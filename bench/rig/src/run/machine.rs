@@ -95,7 +95,7 @@ impl Machine {
         self.bench_percent.max(with_brokers) >= OWN_DELAY_PERCENT
     }
 
-    /// Explains why the bench could not have sent more, and how to fix that.
+    /// If the bench itself was saturated, returns a message that says so and suggests a fix.
     pub fn bench_limit(&self) -> Option<String> {
         let cause = if self.busiest_thread_percent == 0.0 {
             // Spinning senders are busy by design.

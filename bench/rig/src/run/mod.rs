@@ -135,7 +135,7 @@ pub struct Prepared<'a> {
     driver: &'a dyn Driver,
     /// The clients of each thread.
     producers: Vec<Vec<Box<dyn Producer>>>,
-    /// Together they read every record.
+    /// The verifying consumers, which together read every record.
     consumers: Vec<Box<dyn Reader>>,
     catch_up: Vec<Box<dyn Reader>>,
     fan_out: Vec<Box<dyn Reader>>,
@@ -264,7 +264,7 @@ impl<'a> Prepared<'a> {
     }
 }
 
-/// Fails if the start time has already passed.
+/// Returns the time left until `start`. Fails if `start` has already passed.
 pub fn time_until(start: SystemTime) -> Result<Duration> {
     start.duration_since(SystemTime::now()).map_err(|late| {
         anyhow!(
@@ -299,7 +299,8 @@ impl Drop for EndOnDrop<'_> {
     }
 }
 
-/// Drains the mailboxes into the results until they are complete, or nothing has changed for [`ANSWER_TIME_MAX`].
+/// Drains the mailboxes into the results until the results are complete, or nothing has changed for
+/// [`ANSWER_TIME_MAX`].
 fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()> {
     let mut meter = (progress == Progress::Shown).then(|| Meter::new(run.scenario));
     let mut last_change = Instant::now();
@@ -351,11 +352,11 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
 
 /// The parameters of one measurement.
 pub struct Attempt<'a> {
-    /// Also part of the topic names.
+    /// The random seed, which is also part of the topic names.
     pub seed: u64,
     pub progress: Progress,
     pub interrupt: &'a Interrupt,
-    /// When the first record is due. If `None`, as soon as the clients are ready.
+    /// When the first record is due. If `None`, the run starts as soon as the clients are ready.
     pub start: Option<SystemTime>,
 }
 
@@ -378,7 +379,7 @@ pub struct Measured {
     /// Work of the broker's cores during the run.
     pub shards: Vec<ShardWork>,
     pub broker_cpu_seconds: Option<f64>,
-    /// Empty for a short run, and for brokers that the bench has not started.
+    /// The brokers' resource usage over time. Empty for a short run, and for brokers that the bench did not start.
     pub resources: Vec<Resources>,
     /// Time from the first record to the last response.
     pub seconds: f64,

@@ -22,7 +22,7 @@ const PLAIN_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct Meter<'a> {
     scenario: &'a Scenario,
-    /// Hidden without a terminal, and cleared when it is dropped.
+    /// The progress bar. It is hidden if there is no terminal, and cleared on drop.
     bar: ProgressBar,
     /// Time of the last update, and the work done by the broker's cores up to then.
     last: Instant,

@@ -113,7 +113,7 @@ pub struct CatchUp {
     pub seconds: f64,
     /// Records that were damaged or at an unexpected offset.
     pub anomalies: u64,
-    /// Whether it got all the records that it was meant to read.
+    /// Whether the reader got all the records that it was meant to read.
     pub is_complete: bool,
 }
 
@@ -184,7 +184,7 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// Reads as many records as had been acknowledged when it began, or until the run is over.
+/// Runs a catch-up reader. It reads as many records as had been acknowledged when it started, or until the run is over.
 pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
     if !run.lasts_until(run.scenario.readers.catch_up_at_seconds) {
         return Ok(CatchUp::default());

@@ -23,7 +23,7 @@ const GRACE_MAX: Duration = Duration::from_secs(10);
 pub struct Outbox {
     pub deliveries: Arc<Deliveries>,
     pub sent: Mailbox<Sent>,
-    /// Records in `sent` so far.
+    /// Number of records added to `sent` so far.
     pub sent_count: AtomicU64,
 }
 
@@ -37,7 +37,7 @@ impl Outbox {
     }
 }
 
-/// Producers and scheduled send times are assigned to the threads round-robin.
+/// Runs one sender thread. Producers and scheduled send times are assigned to the threads round-robin.
 pub fn send(run: &Run<'_>, thread: u32, clients: Vec<Box<dyn Producer>>) {
     os::precise_timers();
     let scenario = run.scenario;

@@ -33,7 +33,7 @@ const PANELS_PER_ROW: usize = 2;
 /// All lengths are in pixels.
 const WIDTH: u32 = 800;
 const MARGIN: u32 = 14;
-/// Leaves space for the side labels.
+/// Left edge of the panels, which leaves space for the side labels.
 const PANELS_LEFT: f64 = 176.0;
 const PANEL_WIDTH: f64 = 310.0;
 /// Space for the value label after the longest bar.
@@ -100,7 +100,7 @@ fn class_of(side: &str) -> &'static str {
 struct Figure {
     name: &'static str,
     is_lower_better: bool,
-    /// The second argument is the record size in bytes.
+    /// Extracts the metric from a round. The second argument is the record size in bytes.
     of: fn(&Round, usize) -> Option<f64>,
     show: fn(f64) -> String,
 }
@@ -141,7 +141,8 @@ const fn latency(name: &'static str, of: fn(&Round, usize) -> Option<f64>) -> Fi
     Figure { name, is_lower_better: true, of, show: |nanos| show(nanos as u64) }
 }
 
-/// An open loop fixes the rate, and a closed loop has no response time, so they show different metrics.
+/// Returns the metrics to draw for a report. They depend on the kind of load, because an open loop has a fixed rate and
+/// a closed loop has no response time.
 fn figures_of(report: &Report) -> &'static [Figure] {
     let scenario = &report.scenario;
     if scenario.readers.backlog {
@@ -202,7 +203,7 @@ fn noise_warning(reports: &[Report]) -> Option<String> {
 #[derive(Default)]
 struct Picture {
     body: String,
-    /// Baseline of the last line.
+    /// The y coordinate of the last line's text baseline.
     y: u32,
 }
 
@@ -433,7 +434,7 @@ mod tests {
 
     const BEST: &str = r#"class="best""#;
 
-    /// A stored result with one metric and 12 measurements, the first of which are noisy.
+    /// A stored result with one metric and 12 measurements, of which the first `noisy` are noisy.
     fn report(noisy: usize) -> Report {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("results/beside-kafka/throughput");
         let mut report = read(&folder).unwrap();

@@ -41,7 +41,7 @@ const ONE_ROUND: &str = "One round only, so it is unknown how much the figures v
 
 /// Time for a broker to remove the files of deleted topics.
 const DELETION_TIME: Duration = Duration::from_millis(500);
-/// Kafka has a folder for each partition.
+/// Additional deletion time per partition, because Kafka has a folder for each partition.
 const DELETION_TIME_PER_PARTITION: Duration = Duration::from_millis(2);
 
 /// Returns the label that tables and charts show for a side. The label can differ from the side's name, which
@@ -124,12 +124,12 @@ struct Round {
     /// Response times, or service times in a closed loop.
     p50_ns: u64,
     p99_ns: u64,
-    /// `None` in a closed loop.
+    /// Median end-to-end latency, or `None` in a closed loop.
     end_to_end_p50_ns: Option<u64>,
     end_to_end_p99_ns: Option<u64>,
-    /// `None` for brokers whose processes are unknown.
+    /// The brokers' CPU time per million records, or `None` if their processes are unknown.
     cpu_seconds_per_million: Option<f64>,
-    /// Records per second. `None` without a backlog.
+    /// Rate at which the backlog was read, in records per second. `None` if the scenario has no backlog.
     backlog_per_second: Option<f64>,
     /// See [`Measured::disk_read_per_byte`].
     disk_read_per_byte: Option<f64>,
@@ -142,7 +142,7 @@ struct Report {
     scenario: Scenario,
     began_unix_seconds: u64,
     host: Host,
-    /// How many of the measurements were noisy.
+    /// A sentence that says how many of the measurements were noisy.
     quiet: String,
     sides: Vec<SideResult>,
     /// The bare loop's latencies in each round, if it was measured.
@@ -193,7 +193,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             }
             let measured = session.measure_and_delete(scenario);
             let measured = measured.with_context(|| result.name.clone())?;
-            // The next side must not pay for the deletion of these files, or for their dirty pages.
+            // Wait for the cleanup, so that the next side is not slowed down by the deletion of this side's files or by
+            // their dirty pages.
             let partitions = scenario.topics.count * scenario.topics.partitions;
             std::thread::sleep(DELETION_TIME.max(DELETION_TIME_PER_PARTITION * partitions));
             rustix::fs::sync();
@@ -219,7 +220,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
     Ok(report.is_verified())
 }
 
-/// Corelog comes first, because starting it divides up the cores, and all sides must use the same cores for their load.
+/// Starts all sides. Corelog comes first, because starting it divides up the cores, and all sides must use the same
+/// cores for their load.
 fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> {
     let start = |name: &'static str,
                  driver,

@@ -97,7 +97,7 @@ impl<'a> Series<'a> {
 }
 
 impl Point {
-    /// Returns `None` if there are no rounds.
+    /// Summarizes the times measured at one rate. Returns `None` if there are no rounds.
     fn new(rate: f64, times_ns: &[u64]) -> Option<Self> {
         Some(Self {
             rate,

@@ -82,7 +82,7 @@ struct Sides {
 /// files are on the disk.
 #[derive(Clone, Copy)]
 struct Noise {
-    /// For the median and the throughput.
+    /// The threshold for the median and the throughput.
     typical: f64,
     tail: f64,
 }
@@ -92,7 +92,7 @@ struct Line {
     figure: &'static str,
     a: String,
     b: String,
-    /// In nanoseconds, or records per second.
+    /// A's value of the metric, in nanoseconds or records per second.
     a_value: f64,
     b_value: f64,
     ratio: Ratio,
@@ -243,7 +243,7 @@ pub(super) fn are_too_many(noisy: usize, all: usize) -> bool {
     noisy * 5 > all
 }
 
-/// Describes whether too many of the measurements were noisy.
+/// Returns a sentence that says whether the machine was quiet or noisy, and in how many measurements.
 pub(super) fn quiet(noisy: usize, all: usize) -> String {
     if are_too_many(noisy, all) {
         format!(

@@ -15,7 +15,8 @@ use crate::harness::outcome::Outcome;
 use crate::harness::target::{Origin, Target};
 use crate::harness::{run_once, stem};
 
-/// Two runs at different times vary more than two sides that are measured alternately.
+/// The default thresholds for stored results. They are higher because two runs at different times vary more than two
+/// sides that are measured alternately.
 const NOISE: Noise = Noise { typical: 0.2, tail: 0.5 };
 
 pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
@@ -60,7 +61,8 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
     let noisy_count = outcomes.iter().filter(|outcome| outcome.is_noisy).count();
     let mut notes = differences(a, b);
     for (letter, outcome) in ['A', 'B'].into_iter().zip(&outcomes) {
-        // A run may have missed an objective for a metric that is not compared, such as reader latency.
+        // Mention each run's failed checks, because a run may have missed an objective for a metric that is not
+        // compared, such as reader latency.
         let failed = outcome.checks.iter().filter(|check| check.status == Status::Failed);
         notes.extend(failed.map(|check| format!("The run of {letter} {}", check.sentence)));
     }

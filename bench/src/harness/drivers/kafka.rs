@@ -1,4 +1,4 @@
-//! Any broker that speaks Kafka's protocol, through librdkafka.
+//! The driver for any broker that speaks Kafka's protocol. It uses librdkafka.
 //!
 //! | level | producer | topic |
 //! | --- | --- | --- |
@@ -56,7 +56,7 @@ pub struct Kafka {
     records: Records,
     replicas: usize,
     admin: AdminClient<DefaultClientContext>,
-    /// The topics that may exist, which are all those whose creation the brokers did not reject.
+    /// The topics that may exist. A topic is listed unless the brokers rejected its creation.
     created: Mailbox<String>,
     /// The run's topics, once they exist.
     plan: OnceLock<TopicPlan>,
@@ -157,7 +157,8 @@ impl Kafka {
         if get_rdkafka_version().0 >= VERSION_WITH_FETCH_BACKOFF {
             config.set("fetch.queue.backoff.ms", "1");
         } else {
-            // A queue of 1 GiB is rarely full.
+            // This librdkafka version pauses its fetches for a second when the queue is full, so use a 1 GiB queue,
+            // which rarely fills up.
             config.set("queued.max.messages.kbytes", "1048576");
             config.set("queued.min.messages", "10000000");
         }
@@ -177,7 +178,7 @@ impl Kafka {
             .set("partitioner", "murmur2_random");
         match self.records.level.is_quorum() {
             true => config.set("acks", "all").set("enable.idempotence", "true"),
-            // Idempotence needs `acks=all`. Without it, a retry could store a record twice.
+            // Idempotence needs `acks=all`. Without idempotence, a retry could store a record twice.
             false => config.set("acks", "1").set("retries", "0"),
         };
         let producer: ThreadedProducer<Reports> =
@@ -215,7 +216,7 @@ fn with_settings(mut config: ClientConfig, records: &Records) -> Result<ClientCo
     Ok(config)
 }
 
-/// A topic for the first record of each producer, which is not part of the run.
+/// The topic for each producer's first record. That record is not part of the run.
 fn warm_up_topic(plan: &TopicPlan) -> String {
     format!("{}-warm-up", plan.prefix)
 }

@@ -13,8 +13,8 @@ pub struct Order {
 }
 
 impl Order {
-    /// The partition is derived from the key, or otherwise from the record's stream, so that a stream's records stay in
-    /// order.
+    /// Builds the record to send. Its partition is derived from the key, or otherwise from the record's stream, so that
+    /// a stream's records stay in order.
     pub fn new(outgoing: &Outgoing<'_>, plan: &TopicPlan) -> Self {
         let hash = outgoing.key.map_or(outgoing.id.stream, corelog_protocol::checksum::crc32c);
         let partition = hash % plan.partitions;

@@ -1,5 +1,5 @@
-//! Redis Streams, through the `redis` crate. A partition is a stream. Commands are pipelined: each pipeline contains
-//! everything that arrived while the previous one was in flight.
+//! The driver for Redis Streams, which uses the `redis` crate. A partition is a stream. Commands are pipelined: each
+//! pipeline contains everything that arrived while the previous one was in flight.
 
 use std::net::SocketAddr;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -144,7 +144,7 @@ fn pipelines(mut connection: Connection, orders: &Receiver<Order>, deliveries: &
             break;
         }
     }
-    // Later records fail.
+    // Once the connection is broken, fail every record that is still submitted.
     while let Ok(order) = orders.recv() {
         let result = Err(Order::disconnected());
         let at = deliveries.clock.now();

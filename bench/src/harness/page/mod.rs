@@ -76,7 +76,7 @@ pub fn body(outcome: &Outcome) -> String {
     body += &percentiles(outcome).render();
     body += &over_time(outcome).render_with(&faults(outcome));
     body += &rates(outcome).render_with(&faults(outcome));
-    // A steady rate would give this chart a single point.
+    // Draw this chart only if the rate varies, because a steady rate would give it a single point.
     if matches!(
         outcome.scenario.schedule,
         Plan::Step { .. } | Plan::Spike { .. } | Plan::Trace { .. }
@@ -280,11 +280,11 @@ fn rates(outcome: &Outcome) -> Chart {
     }
 }
 
-/// One point for all intervals with the same rate.
+/// Builds the chart of results against offered load. All intervals with the same rate become one point.
 fn offered(intervals: &[Interval]) -> Chart {
     let mut by_rate: std::collections::BTreeMap<u64, Vec<f64>> = std::collections::BTreeMap::new();
     for interval in intervals.iter().filter(|interval| interval.due_per_second > 0.0) {
-        // Rounded to two digits, since random arrivals vary.
+        // Round the rate to two digits, because it varies slightly with random arrivals.
         let digits = 10_f64.powf(interval.due_per_second.log10().floor() - 1.0);
         let rate = ((interval.due_per_second / digits).round() * digits) as u64;
         by_rate.entry(rate).or_default().push(interval.acknowledged_per_second);

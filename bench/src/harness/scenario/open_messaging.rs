@@ -17,7 +17,7 @@ use super::read::load_payload;
 /// The workload keys that have not been consumed yet.
 struct Keys(BTreeMap<String, String>);
 
-/// `folder` contains the file. `has_pace` is true if the caller overrides the schedule.
+/// Parses a workload file. `folder` contains the file, and `has_pace` is true if the caller overrides the schedule.
 pub fn parse(text: &str, folder: &Path, has_pace: bool) -> Result<Scenario> {
     let mut keys = Keys::parse(text)?;
 
@@ -90,7 +90,7 @@ fn read_consumers(keys: &mut Keys, scenario: &mut Scenario) -> Result<()> {
     scenario.readers.shared =
         (members > 1).then(|| SharedReading::Group { group: "bench".into(), members });
 
-    // The ratio matters only with a backlog.
+    // Accept and ignore this key. It matters only with a backlog, which is rejected below.
     keys.optional("backlogDrainRatio", 0.0..=1.0)?;
     ensure!(
         keys.optional("consumerBacklogSizeGB", 0..=u64::MAX)?.unwrap_or(0) == 0,

@@ -11,12 +11,12 @@ use super::{open_messaging, shipped};
 
 const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
-/// `name` is the name of a shipped scenario, or the path of a file.
+/// Reads a scenario. `name` is the name of a shipped scenario, or the path of a file.
 pub fn read(name: &str) -> Result<Scenario> {
     read_with_pace(name, false)
 }
 
-/// If `has_pace` is true, the caller overrides the schedule, so the file need not specify a rate.
+/// Like `read`. If `has_pace` is true, the caller overrides the schedule, so the file need not specify a rate.
 pub fn read_with_pace(name: &str, has_pace: bool) -> Result<Scenario> {
     if let Some(scenario) = shipped::by_name(name) {
         return Ok(scenario);
@@ -32,7 +32,7 @@ pub fn read_with_pace(name: &str, has_pace: bool) -> Result<Scenario> {
     parse(&text, |file| Ok(std::fs::read(folder.join(file))?)).context(name.to_owned())
 }
 
-/// `open` returns the contents of a file that the scenario refers to.
+/// Parses a scenario. `open` returns the contents of a file that the scenario refers to.
 pub fn parse(text: &str, open: impl Fn(&str) -> Result<Vec<u8>>) -> Result<Scenario> {
     let mut scenario: Scenario = toml::from_str(text)?;
     scenario.check()?;

@@ -1,5 +1,5 @@
-//! Limits based on a client's address, for all ports. No limit depends on a user name, so an attacker cannot lock a
-//! user out.
+//! Per-address limits on clients, for all ports. No limit depends on a user name, so an attacker cannot lock a user
+//! out.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};

@@ -13,7 +13,7 @@ pub use crate::ChangeDescription;
 use crate::change::details_bytes;
 use crate::{ChangeOutcome, Denial};
 
-/// Longer strings are truncated.
+/// Strings in an event are truncated to this length.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
 /// One fact about a client. An event has no timestamp or TCP port, so that repeats compare equal.
@@ -22,7 +22,7 @@ pub struct AuditEvent {
     pub actor: Actor,
     /// `login`, `logout`, `session`, an ACL operation, or the fixed name of a change.
     pub operation: String,
-    /// For example `Topic:orders`. Empty if the operation has no resource.
+    /// The affected resource, such as `Topic:orders`. Empty if the operation has no resource.
     pub resource: String,
     /// The arguments of a change, by name.
     pub details: BTreeMap<String, String>,
@@ -38,8 +38,8 @@ pub struct Actor {
     /// `native`, `kafka` or `admin`, or `host` for a change to the broker's files.
     pub port: &'static str,
     pub address: IpAddr,
-    /// Empty unless the client named an existing user, because an unknown name may be a password typed into the wrong
-    /// field.
+    /// The client's principal. Empty unless the client named an existing user, because an unknown name may be a
+    /// password typed into the wrong field.
     pub principal: String,
     /// How the client logged in, or tried to. Empty if it offered no known mechanism.
     pub mechanism: &'static str,
@@ -136,7 +136,7 @@ impl AuditEvent {
             ChangeOutcome::Routine => return None,
         };
 
-        // A client can cause refusals at will, so keep these events small.
+        // Drop large details from a rejected change, because a client can cause rejections at will.
         let ChangeDescription { operation, resource, mut details } = change;
         if result.is_rejection() && details_bytes(&details) > TEXT_BYTES_MAX {
             details.clear();

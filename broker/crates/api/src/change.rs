@@ -16,7 +16,7 @@ use crate::{Refusal, Reply};
 pub struct ChangeDescription {
     /// A fixed name, such as `alter topic`.
     pub(crate) operation: &'static str,
-    /// For example `Topic:orders` or `Cluster`.
+    /// The changed resource, such as `Topic:orders` or `Cluster`.
     pub(crate) resource: String,
     pub(crate) details: BTreeMap<String, String>,
 }
@@ -76,7 +76,7 @@ pub(crate) fn details_bytes(details: &BTreeMap<String, String>) -> usize {
     details.iter().map(|(name, value)| 2 * size_of::<String>() + name.len() + value.len()).sum()
 }
 
-/// For example `alter topic "orders" retention_ms="1000"`. Strings from the client are escaped.
+/// Formats the change as, for example, `alter topic "orders" retention_ms="1000"`. Strings from the client are escaped.
 impl Display for ChangeDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.operation)?;

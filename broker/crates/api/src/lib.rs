@@ -4,7 +4,7 @@
 //! socket ─ decoder ─ Request ─▶ dispatch ─▶ handler ─▶ reply ─ Reply or Refusal ─ encoder ─ socket
 //!                    Caller ──────────────────────────▶
 //! ```
-//! A [`Request`] says what is wanted, and a [`Caller`] where the result goes. Each request gets exactly one result: a
+//! A [`Request`] says what to do, and a [`Caller`] says where the result goes. Each request gets exactly one result: a
 //! [`Reply`] or a [`Refusal`]. The same types travel between the shards of a broker.
 //!
 //! This crate owns these types, and one declaration for each request in `declarations/`: its permissions, quota cost

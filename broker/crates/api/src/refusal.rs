@@ -19,8 +19,8 @@ pub struct Refusal {
     pub detail: Detail,
 }
 
-/// What a refusal refers to. The client already knows which topic or group it asked about, so a name here identifies a
-/// part of the request, such as the one invalid config out of ten.
+/// The item that a refusal refers to. The client already knows which topic or group it asked about, so a name here
+/// identifies a part of the request, such as the one invalid config out of ten.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
     None,
@@ -43,7 +43,7 @@ pub struct ShortName {
 }
 
 impl ShortName {
-    /// The longest config name is 39 bytes.
+    /// Large enough for the longest config name, which has 39 bytes.
     const BYTES_MAX: usize = 45;
 }
 
@@ -150,7 +150,8 @@ pub const NOT_CAUGHT_UP: Refusal = Refusal {
     ..RECOVERING
 };
 
-/// No other broker can confirm the metadata either.
+/// This broker cannot confirm its metadata because a majority of the brokers is down, so no other broker can confirm it
+/// either.
 pub const MAJORITY_DOWN: Refusal = Refusal {
     code: ErrorCode::NoQuorum,
     message: "this broker has no contact with a quorum, so its metadata may be out of date: too many brokers are down",
@@ -198,7 +199,8 @@ pub const UPGRADE_REQUIRED: Refusal = Refusal::new(
     "the cluster's version is too old for this broker: run `corelog cluster upgrade`",
 );
 
-/// Cancels a waiting request whose client has disconnected. Only the shard that forwarded the request sees it.
+/// Cancels a waiting request whose client has disconnected. Only the shard that forwarded the request sees this
+/// refusal.
 pub const CANCELED: Refusal =
     Refusal::new(ErrorCode::OutcomeUnknown, "the client's connection is closed");
 

@@ -23,11 +23,11 @@ const FORMAT: u8 = 1;
 /// A request for the leader of one partition, on whichever broker that is.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaderRequest {
-    /// Never a fetch or a watch, because those are tied to their worker's connection.
+    /// A queue request. It is never a fetch or a watch, because those are tied to their worker's connection.
     Queue(QueueRequest),
     /// Asks for the first offset with this timestamp or a later one.
     FirstFrom { partition: PartitionId, timestamp: i64 },
-    /// For a group coordinator: a page of the group's offsets, or the removal of a member.
+    /// Asks a group coordinator for a page of the group's offsets, or to remove a member.
     Group { home: PartitionId, request: GroupRequest },
 }
 

@@ -30,7 +30,7 @@ pub enum Reply {
     },
     /// The watched partitions that are worth fetching.
     Changed(Vec<PartitionId>),
-    /// In the order of the queries.
+    /// One result per offset query, in the order of the queries.
     Offsets(Vec<OffsetsAnswer>),
     /// The committed log start offset.
     RecordsDeleted(Offset),
@@ -46,14 +46,14 @@ pub enum Reply {
     /// A group's configs were changed, or the dry run succeeded.
     GroupAltered,
     LiveView(LiveView),
-    /// In the order of the configuration.
+    /// The broker's data directories, in the order of the configuration.
     Directories(Vec<DirectoryReport>),
 }
 
 /// A data directory, and the requested partitions that have a replica in it.
 #[derive(Clone, Debug)]
 pub struct DirectoryReport {
-    /// `None` if the driver has not described the directory.
+    /// The directory's path and size, or `None` if the driver has not provided them.
     pub volume: Option<Volume>,
     /// Free space of the file system, as last measured.
     pub free_bytes: Option<u64>,
@@ -67,7 +67,7 @@ pub struct DirectoryReport {
 pub struct Volume {
     /// Absolute path of the directory.
     pub path: String,
-    /// Size of its file system when the broker started.
+    /// Size of the directory's file system when the broker started.
     pub total_bytes: Option<u64>,
 }
 
@@ -82,7 +82,7 @@ pub struct ReplicaSize {
 #[derive(Debug)]
 pub struct LiveView {
     pub view: Arc<View>,
-    /// The brokers that are alive, as far as this one knows. Sorted.
+    /// The brokers that are alive, as far as this broker knows. Sorted.
     pub live_brokers: Vec<BrokerId>,
     /// The other brokers that may have been alive in the last quarter of an hour. Sorted.
     pub recent_brokers: Vec<BrokerId>,
@@ -101,7 +101,8 @@ impl LiveView {
 
     /// Whether this replica is alive, and has all but the latest entries of its lane.
     pub fn is_in_sync(&self, lane: &LaneRecord, broker: BrokerId) -> bool {
-        // The evaluation may be older than the latest election.
+        // The leader always counts as in sync. `out_of_sync` may still list it, because the health evaluation may be
+        // older than the latest election.
         let is_leader = lane.leader_id() == Some(broker);
         self.is_live(broker) && (is_leader || !self.out_of_sync.contains(&(lane.id, broker)))
     }
@@ -115,7 +116,7 @@ impl LiveView {
 /// The stored entries of a fetch.
 #[derive(Debug)]
 pub enum Payload {
-    /// Stored in this shard's pool. The reply owns one reference to each piece.
+    /// The entries are in this shard's pool. The reply owns one reference to each piece.
     Pooled(Vec<Piece>),
     /// A copy in transit between two shards.
     Copied(Vec<u8>),

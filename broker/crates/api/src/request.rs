@@ -82,7 +82,7 @@ pub enum SubFetchKind {
 }
 
 impl FetchDialect {
-    /// A native fetch has only the first sub-fetch.
+    /// The kind of sub-fetch. A native fetch is always a single, first sub-fetch.
     pub fn sub_fetch(&self) -> SubFetchKind {
         match self {
             Self::Native => SubFetchKind::First,
@@ -104,9 +104,10 @@ impl FetchDialect {
 /// The bytes of a produce request.
 #[derive(Debug)]
 pub enum Batch {
-    /// Not yet validated, and still in a connection's receive buffer. Valid only until `dispatch` returns.
+    /// A batch that is not yet validated, and still in a connection's receive buffer. It may be used only until
+    /// `dispatch` returns.
     Received { piece: Piece, first_byte_at: Monotonic, last_byte_at: Monotonic },
-    /// A copy from another shard, which has already validated it.
+    /// A copy from another shard, which has already validated the batch.
     Forwarded(Vec<u8>),
 }
 
@@ -115,7 +116,7 @@ pub enum Batch {
 pub enum AdminRequest {
     /// A call from the protocol's table of admin requests. The other variants have no native frame.
     Call(AdminCall),
-    /// Never deletes a newer topic of the same name.
+    /// Deletes a topic by id, so that a newer topic of the same name is never deleted.
     TopicDeleteById(TopicId),
     /// A dry run, which changes nothing and fails exactly when the change itself would fail now.
     TopicCheck(TopicEdit),
@@ -127,7 +128,7 @@ pub enum AdminRequest {
     LiveView,
     /// One shard's part of `Space`. No client sends this.
     SpacePage(SpacePage),
-    /// The data directories of this broker, with its replicas of at most 1,024 partitions.
+    /// Asks for this broker's data directories, and for the replicas in them of at most 1,024 given partitions.
     Directories(Vec<PartitionId>),
 }
 
@@ -157,7 +158,7 @@ pub enum TopicEdit {
 /// their views differ.
 #[derive(Clone, Debug)]
 pub struct SpacePage {
-    /// Pauses or resumes the cleaner first. `None` leaves it unchanged.
+    /// Whether to pause or resume the cleaner before reporting. `None` leaves the cleaner unchanged.
     pub pause_cleaner: Option<bool>,
     pub topics: Range<TopicId>,
     /// Counts the bytes in the bucket instead of those on disk.

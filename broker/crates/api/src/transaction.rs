@@ -40,14 +40,14 @@ pub struct Coordination {
 
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// `current` is set if the sender already held the transactional id. If another producer has taken over the id
-    /// since then, this request must not take it back.
+    /// Acquires the transactional id. `current` is set if the sender already held the id. In that case the request must
+    /// not take the id back from another producer that has taken it over since.
     Init { timeout_ms: u32, current: Option<ProducerEpoch> },
-    /// Version 1 of Kafka's protocol: adds the lanes of these partitions to the transaction.
+    /// Adds the lanes of these partitions to the transaction. Used by version 1 of Kafka's transaction protocol.
     Add { producer: ProducerEpoch, partitions: Vec<PartitionId> },
-    /// `raises_epoch` is false in version 1 of Kafka's protocol.
+    /// Commits or aborts the transaction. `raises_epoch` is false in version 1 of Kafka's transaction protocol.
     End { producer: ProducerEpoch, outcome: TransactionOutcome, raises_epoch: bool },
-    /// An operator aborts the open transaction, as its timeout would.
+    /// An operator aborts the open transaction, with the same effect as a transaction timeout.
     Abort,
 }
 
@@ -87,8 +87,9 @@ pub struct StagedOffsets {
 /// A message between a coordinator and a lane. It may be lost, so its sender retries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommitMessage {
-    /// A lane asks to join, because `subject` is writing to `partition`. A refusal echoes `token`. `decided_end` is the
-    /// journal offset after the latest decision that the lane has seen from this coordinator partition.
+    /// A lane asks to join the transaction, because `subject` is writing to `partition`. A refusal echoes `token`.
+    /// `decided_end` is the journal offset after the latest decision that the lane has seen from this coordinator
+    /// partition.
     Join {
         producer: ProducerEpoch,
         lane: LaneId,
@@ -115,7 +116,8 @@ pub enum CommitMessage {
         token: u64,
         code: ErrorCode,
     },
-    /// The journal is committed up to `decided_end`, and contains this outcome.
+    /// The coordinator tells a lane the transaction's outcome. The journal is committed up to `decided_end`, and
+    /// contains this outcome.
     Decide {
         producer: ProducerId,
         lane: LaneId,
@@ -194,14 +196,14 @@ impl TransactionRequest {
 }
 
 impl Write {
-    /// The partitions of its batches and acceptances. Offsets are not included, because they are stored in their
-    /// group's coordinator partition.
+    /// The partitions of the write's batches and acceptances. Offsets are not included, because they are stored in
+    /// their group's coordinator partition.
     pub fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         let written = self.batches.iter().map(|batch| batch.partition);
         written.chain(self.acceptances.iter().map(|acceptance| acceptance.partition))
     }
 
-    /// Total length of its batches.
+    /// Total length of the write's batches.
     pub fn batch_bytes(&self) -> usize {
         self.batches.iter().map(|batch| batch.bytes.as_ref().map_or(0, Vec::len)).sum()
     }

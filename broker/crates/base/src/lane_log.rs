@@ -22,7 +22,7 @@ pub trait LaneLog {
     fn is_repairing(&self) -> bool;
     /// Highest accepted epoch in the segment headers.
     fn accepted(&self) -> Epoch;
-    /// LSN of the next entry. In a dormant log, the end of the readable entries.
+    /// LSN of the next entry. For a dormant log, this is the end of the readable entries.
     fn next_lsn(&self) -> Lsn;
     /// Whether the log has been recovered and not written to since.
     fn is_dormant(&self) -> bool;
@@ -36,7 +36,7 @@ pub trait LaneLog {
     fn has_refused_records(&self) -> bool {
         self.disk_state().is_full()
     }
-    /// The in-flight I/O request that is preparing a segment, if appends are waiting for it.
+    /// The in-flight I/O request that is preparing a segment, if appends are waiting for that segment.
     fn awaited_segment(&self) -> Option<OpId>;
     /// Whether any partition of the lane is or was compacted by key.
     fn has_compaction(&self) -> bool {

@@ -37,7 +37,7 @@ pub const FRAME_BYTES_MIN: usize = 4 << 10;
 pub const FRAME_BYTES_DEFAULT: usize = 1 << 20;
 pub const FRAME_BYTES_HARD: usize = 16 << 20;
 
-/// Segment sizes.
+/// Minimum, default and maximum segment size.
 pub const SEGMENT_BYTES_MIN: usize = 64 << 10;
 pub const SEGMENT_BYTES_DEFAULT: usize = 256 << 20;
 pub const SEGMENT_BYTES_MAX: usize = 1 << 30;
@@ -88,7 +88,7 @@ pub const CONNECTIONS_PER_ADDRESS_DEFAULT: u32 = CONNECTIONS_DEFAULT;
 /// Port for clients and other brokers.
 pub const PORT_DEFAULT: u16 = 7420;
 
-/// Replication factor of a lane: default and maximum. An odd number is best, because the next even number tolerates no
+/// Default and maximum replication factor of a lane. An odd number is best, because the next even number tolerates no
 /// additional failure.
 pub const REPLICAS_DEFAULT: u8 = 3;
 pub const REPLICAS_MAX: u8 = 7;
@@ -117,8 +117,8 @@ pub const DETECT_MS_DEFAULT: u64 = 500;
 /// this.
 pub const REPLACE_AFTER_MS_DEFAULT: u64 = 15 * 60_000;
 
-/// Bytes that may be queued on one connection to another broker. Beyond this, messages are rejected, because the other
-/// broker is not keeping up.
+/// Maximum number of bytes queued on one connection to another broker. Beyond this, messages are rejected, because the
+/// other broker is not keeping up.
 pub const PEER_SEND_BYTES_MAX: usize = 8 << 20;
 
 /// Backoff between connection attempts to a broker: doubles from the minimum to the maximum. Half of each wait is
@@ -130,7 +130,7 @@ pub const REDIAL_MS_MAX: u64 = 1_000;
 /// clients on such a host could use up all connections and lock out the broker that runs there.
 pub const PEER_CONNECTIONS_RESERVED: u32 = 64;
 
-/// Brokers whose identity a shard remembers from their last greeting.
+/// Maximum number of brokers whose identity a shard remembers from their last greeting.
 pub const KNOWN_PEERS_MAX: usize = 1024;
 
 /// Amount of work after which the next account is scheduled. A unit of work is about a nanosecond.
@@ -163,7 +163,7 @@ pub const fn small_requests_per_session_max(memory_bytes: usize) -> usize {
     memory_bytes / (16 * 128)
 }
 
-/// Pending fetches of one shard: long polls and reads.
+/// Maximum number of pending fetches on one shard, counting both long polls and reads.
 pub const FETCHES_MAX: usize = 20_000;
 
 /// Maximum number of outstanding requests that one shard has forwarded to other shards. Long polls have a separate
@@ -173,7 +173,7 @@ pub const FORWARDS_MAX: usize = 10_000;
 /// Maximum number of pending metadata changes from one broker's clients.
 pub const CHANGES_QUEUED_MAX: usize = 1_000;
 
-/// Partitions in one fetch or offsets request.
+/// Maximum number of partitions in one fetch or offsets request.
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 1024;
 
 /// Maximum number of partitions in a fetch from a Kafka client, which cannot be asked to split its request.
@@ -194,15 +194,15 @@ pub const FETCH_WAIT_MS_MAX: u32 = 60_000;
 pub const FETCH_BYTES_MAX: u32 = 4 << 20;
 
 /// Interval of a shard's timer. Connection deadlines are counted in its ticks, so that a pause of the process does not
-/// expire them.
+/// expire the deadlines.
 pub const TICK_MS: u64 = 1_000;
-/// Delay before a log is woken again if its deadline has passed while it waits for the disk.
+/// Delay before a log is woken again, if the log's deadline has passed while it is waiting for the disk.
 pub const LANE_WAKE_MS_MIN: u64 = 10;
 /// Deadline for the TLS handshake, the hello and the login together.
 pub const LOGIN_TICKS_MAX: u32 = 30;
 /// Deadline for the handshake of a link that this broker has dialed.
 pub const DIAL_TICKS_MAX: u32 = 5;
-/// Timeout for a peer that leaves a frame incomplete, or its replies unread. Progress restarts it.
+/// Timeout for a peer that leaves a frame incomplete, or leaves its replies unread. Any progress restarts the timeout.
 pub const STALL_TICKS_MAX: u32 = 30;
 /// Replaces `STALL_TICKS_MAX` for a connection that holds a lot of memory while its account is running short.
 pub const LARGE_HOLDER_TICKS_MAX: u32 = 10;
@@ -222,12 +222,12 @@ pub const RETRY_AFTER_MS: u32 = 50;
 /// starts an election after 6 to 11 ticks without one. A group with one member has no ticks.
 pub const GROUP_TICK_MS: u64 = 50;
 
-/// A stopping shard waits this long for pending work before it drops it.
+/// A stopping shard waits this long for pending work to finish, and then drops whatever is left.
 pub const STOP_GRACE_MS: u64 = 5_000;
 
-/// A stopping broker in a cluster leaves the metadata group after this long at the latest. It must not stay longer: its
-/// log no longer accepts entries, yet if it is the leader, its heartbeats keep the other members from electing a new
-/// one.
+/// A stopping broker in a cluster leaves the metadata group after this long at the latest. The broker's log no longer
+/// accepts entries. If the broker stayed on as leader, its heartbeats would keep the other members from electing a new
+/// leader.
 pub const STOP_METADATA_GROUP_MS: u64 = 500;
 
 /// A stopping broker waits this long for other brokers to take over leadership of its lanes.
@@ -259,7 +259,7 @@ pub const PRODUCER_BYTES: usize = 244;
 pub const PRODUCER_IMAGE_BYTES: usize = 208;
 /// Total size of the producer entries in a checkpoint, which must fit in a frame to another broker.
 pub const PRODUCERS_IMAGE_BYTES_MAX: usize = FRAME_BYTES_HARD / 2;
-/// A producer without batches for this long is forgotten: one day, far above any delivery deadline.
+/// A producer that sends no batch for this long is forgotten. One day is far longer than any delivery deadline.
 pub const PRODUCER_IDLE_MS_MAX: i64 = 24 * 3_600 * 1_000;
 
 /// Maximum number of batches in a lane that may wait for a quorum. Without a limit, a leader with one follower down and
@@ -295,7 +295,8 @@ const _: () = assert!(WRITE_GROUP_LINGER_BYTES < WRITE_GROUP_BYTES_TARGET);
 const _: () = assert!(SEGMENT_BYTES_MIN <= SEGMENT_BYTES_DEFAULT);
 const _: () = assert!(SEGMENT_BYTES_DEFAULT <= SEGMENT_BYTES_MAX);
 
-/// Bytes that a leader has in flight to one follower of a lane: sent, and not yet acknowledged as received.
+/// Maximum number of bytes that a leader has in flight to one follower of a lane, that is, sent but not yet
+/// acknowledged as received.
 pub const REPLICATION_WINDOW_BYTES: usize = 4 << 20;
 
 /// A leader that cannot reach a quorum for this long stops serving until the quorum is back.
@@ -304,8 +305,8 @@ pub const QUORUM_LOST_AFTER_NS: u64 = 1_000_000_000;
 /// Leadership is transferred to a preferred leader only after it has been caught up for this long (5 s).
 pub const TRANSFER_CAUGHT_UP_NS: u64 = 5_000_000_000;
 
-/// During a reassignment the leader pauses appends until the new replicas have the last entry, at most for this long (2
-/// s). If that was too short, it tries again after `APPENDS_PAUSE_RETRY_NS` (30 s).
+/// During a reassignment, the leader pauses appends for at most this long (2 s), so that the new replicas can receive
+/// the last entry. If the pause was too short, the leader tries again after `APPENDS_PAUSE_RETRY_NS` (30 s).
 pub const APPENDS_PAUSED_NS_MAX: u64 = 2_000_000_000;
 pub const APPENDS_PAUSE_RETRY_NS: u64 = 30_000_000_000;
 
@@ -313,7 +314,8 @@ pub const APPENDS_PAUSE_RETRY_NS: u64 = 30_000_000_000;
 /// followers is reported immediately.
 pub const PROGRESS_REPORT_NS: u64 = 1_000_000_000;
 
-/// The load of a lane is averaged over about 30 s. It is unknown until its leader has measured it for 3 s.
+/// The load of a lane is averaged over about 30 s. The load counts as unknown until the lane's leader has measured for
+/// 3 s.
 pub const LOAD_SMOOTHING_NS: u64 = 30_000_000_000;
 pub const LOAD_WARMUP_NS: u64 = 3_000_000_000;
 const _: () = assert!(LOAD_WARMUP_NS >= 2 * PROGRESS_REPORT_NS);
@@ -344,7 +346,7 @@ const _: () = assert!(FOLLOWER_READ_AGE_NS_MAX > 2 * COMMITTED_REPEAT_NS);
 /// A leader resends its `LeaderAnnounce` to a follower that has not responded for this long.
 pub const LEADER_ANNOUNCE_RETRY_NS: u64 = 200_000_000;
 
-/// Interval at which a leader asks a follower that reported a full disk whether it has space again.
+/// Interval at which a leader asks a follower that reported a full disk whether the disk has space again.
 pub const FULL_FOLLOWER_RETRY_NS: u64 = 2_000_000_000;
 
 /// Entries in flight to a follower are sent again if the leader hears nothing about them for this long.

@@ -1,4 +1,5 @@
-//! A set of offsets that only grows. A long run costs one entry, and scattered offsets cost one entry per 64.
+//! A set of offsets that only grows. A long run of consecutive offsets takes one map entry, and scattered offsets take
+//! one entry per 64-bit word.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

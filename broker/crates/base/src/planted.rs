@@ -94,8 +94,8 @@ pub enum Bug {
     SliceNeverEnds,
 
     // Replication and elections.
-    /// A new leader starts although it cannot read all entries up to the position for which it was elected. Checked by
-    /// `replica/src/tests/world.rs` (I1): a leader has every committed entry.
+    /// A new leader starts leading although it cannot read all entries up to the position for which it was elected.
+    /// Checked by `replica/src/tests/world.rs` (I1): a leader has every committed entry.
     LeaderWithMissingEntries,
     /// A leader is elected without a quorum of the replica set from before the last reassignment. Checked by
     /// `controller/src/fence/tests.rs` (I1): an elected replica has everything that any quorum may have committed.
@@ -103,9 +103,9 @@ pub enum Bug {
     /// A leader commits entries that are durable only on itself. Checked by `check/commits.rs` (I2): a committed entry
     /// is on a quorum of disks.
     MinorityCommits,
-    /// A replica serves readers although it has no leader in the current epoch, or had no contact with it for too long.
-    /// Checked by `check/readers.rs` (I3): a replica serves only in the epoch that it has promised. Tested by a named
-    /// scenario, not by seeds.
+    /// A replica serves readers although it has no leader in the current epoch, or has had no contact with the leader
+    /// for too long. Checked by `check/readers.rs` (I3): a replica serves only in the epoch that it has promised.
+    /// Tested by a named scenario, not by seeds.
     FollowerServesStaleEpoch,
     /// A restarted leader continues to lead in its old epoch. Checked by `check/epochs.rs` (I7): each epoch is led only
     /// once.
@@ -116,15 +116,15 @@ pub enum Bug {
     /// A follower truncates entries that it has acknowledged in the leader's current epoch. Checked by
     /// `replica/src/tests/world.rs` (I8): no committed entry is truncated.
     AckedEntriesTruncated,
-    /// An empty disk under an existing broker id counts in lane elections before it has copied their entries. Checked
-    /// by `world/swapped_disks.rs` (I18): a replica that has lost its disk is not treated as complete.
+    /// An empty disk under an existing broker id counts in lane elections before it has copied the lanes' entries.
+    /// Checked by `world/swapped_disks.rs` (I18): a replica that has lost its disk is not treated as complete.
     EmptyDiskVotes,
     /// A leader reports a partition's end offset without confirming its leadership with a quorum. Checked by
     /// `workload/sampling.rs` (I19): a final response is never stale. Tested by a named scenario, not by seeds.
     LeadershipNotConfirmed,
 
     // The metadata group and healing.
-    /// A member of the metadata group sends its vote before it is durable. Checked by
+    /// A member of the metadata group sends its vote before the vote is durable. Checked by
     /// `controller/src/raft/tests/rig.rs`: a term has one leader.
     VoteBeforeDurable,
     /// A checkpoint of the metadata group's log drops entries that its snapshot does not contain. Checked by
@@ -369,7 +369,7 @@ impl Bug {
     ];
 }
 
-// Per thread, so that tests with and without a bug can run in parallel.
+// The planted bug is stored per thread, so that tests with and without a bug can run in parallel.
 thread_local! {
     static PLANTED: Cell<Bug> = const { Cell::new(Bug::None) };
 }
@@ -400,7 +400,8 @@ pub fn is_planted(bug: Bug) -> bool {
     crate::IS_TEST_BUILD && PLANTED.get() == bug
 }
 
-/// Whether `invariant!` checks its condition: with debug assertions, while no bug is planted.
+/// Whether `invariant!` checks its condition. It does so only in builds with debug assertions, and only while no bug is
+/// planted.
 #[inline]
 pub fn are_invariants_checked() -> bool {
     crate::IS_TEST_BUILD && PLANTED.get() == Bug::None

@@ -12,7 +12,7 @@ use crate::offset_set::{OffsetSet, WORD};
 
 /// The record's key, which is not a valid queue name.
 pub const KEY: &str = "#removed";
-/// The format of all records of a state partition, and the tag of this one.
+/// The format of all records of a state partition, and the tag of the removed-jobs record.
 pub const FORMAT: u8 = 1;
 pub const TAG: u8 = 16;
 /// Maximum number of runs or words in one record, which keeps the record below 8 KiB.
@@ -22,7 +22,7 @@ const ITEMS_MAX: usize = 500;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RemovedJobs {
     runs: Vec<Range<Offset>>,
-    /// Index and bits. Bit `b` stands for the offset `64 * index + b`.
+    /// Bitmap words, each with its index. Bit `b` stands for the offset `64 * index + b`.
     words: Vec<(u64, u64)>,
 }
 

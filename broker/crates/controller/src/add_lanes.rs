@@ -1,7 +1,7 @@
 //! Adds lanes to a cluster, either for new cores or for a large number of partitions.
 //!
 //! As with the initial lanes ([`super::boot`]), the leader is given and the other replicas rotate from lane to lane.
-//! They go first to racks without a replica, and then to the brokers with the fewest replicas per core.
+//! Those replicas go first to racks without a replica, and then to the brokers with the fewest replicas per core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const FULL_LANE_PARTITIONS: u32 = 256;
 const LANES_FOR_PARTITIONS_MAX: usize = 48;
 /// While some shards lead no lane, the number of lanes doubles when they reach this many partitions on average.
 const SPREAD_AT_PARTITIONS: usize = 64;
-/// Maximum number of lanes that [`spread`] adds in one command. Each one costs a scan of all lanes.
+/// Maximum number of lanes that [`spread`] adds in one command. Each new lane costs a scan of all lanes.
 const SPREAD_LANES_MAX: usize = 64;
 /// Free space that [`spread`] requires per replica, unless its segments are smaller. This is enough for the first
 /// segments.
@@ -44,7 +44,7 @@ pub(crate) fn replication_factor(state: &State) -> usize {
 ///
 /// No lanes are added if the cluster already has as many lanes as counted shards, and a lane maps to each of this
 /// broker's counted shards. It does not matter then which brokers lead those lanes. A broker without replicas gets no
-/// lanes either. It is new or about to be removed, so it is left to the operator.
+/// lanes either. Such a broker is new or about to be removed, so it is left to the operator.
 pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation> {
     let wanted =
         |record: &BrokerRecord| usize::from(record.layout().ordinary_shards().min(FIRST_LANES_MAX));
@@ -58,7 +58,7 @@ pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation
     let others =
         state.brokers().filter(|other| other.id != broker.id && has_replicas(state, other.id));
     let has_enough = state.lanes_for(None).count() >= others.chain([broker]).map(wanted).sum();
-    // All lanes of a shard may have been given to pools.
+    // Check which shards the ordinary lanes map to, because all lanes of a shard may have been given to pools.
     let reached: BTreeSet<_> = state.lanes_for(None).map(|lane| lane.shard_in(layout)).collect();
     if has_enough && reached.len() >= wanted(broker) {
         return None;
@@ -126,7 +126,8 @@ pub(crate) fn spread(
             brokers.iter().copied().filter(|other| other.id != leader.id).collect();
         let sets = new_replica_sets(&grown, usage, pool, leader, &others, id)?;
         lanes.extend(sets.iter().cloned());
-        // A command that is bound to fail would be proposed over and over.
+        // Try the command on a copy of the state, because a command that is bound to fail would be proposed over and
+        // over.
         if grown.apply(&command(id, sets)) != Outcome::Applied {
             return None;
         }
@@ -159,7 +160,7 @@ pub(crate) fn shard_total(brokers: &[&BrokerRecord], pool: Option<PoolName>) -> 
     brokers.iter().map(|broker| usize::from(broker.layout().shard_count(pool))).sum()
 }
 
-/// A broker without replicas is new, or about to be removed.
+/// Whether any lane has a replica on this broker. A broker without replicas is new, or about to be removed.
 fn has_replicas(state: &State, broker: BrokerId) -> bool {
     state.lanes().iter().any(|lane| lane.replica(broker).is_some())
 }
@@ -228,7 +229,7 @@ pub struct LaneLimits {
     pub bytes_per_replica: u64,
 }
 
-/// The command that gives every shard one more lane to lead, if all lanes are full of partitions.
+/// Returns the command that gives every shard one more lane to lead, if all lanes are full of partitions.
 ///
 /// A partition never changes its lane, so partitions can spread to cores and brokers that are added later only if
 /// enough lanes exist when the partitions are created.
@@ -301,7 +302,7 @@ pub(crate) fn new_replica_sets(
                         !candidate.rack.is_empty() && member.rack == candidate.rack
                     };
                     let in_rack = set.iter().filter(is_beside).count();
-                    // Ties rotate from lane to lane.
+                    // Break ties in an order that rotates from lane to lane.
                     let turn = (at + lane as usize) % others.len();
                     let with_it = copies.get(&candidate.id).copied().unwrap_or_default() + 1;
                     let shards = candidate.layout().shard_count(pool);

@@ -1,7 +1,7 @@
 //! Decides when empty data directories may replace a broker's previous ones. This is pure logic without I/O.
 //!
-//! Admitting a new incarnation of a broker id permanently retires the previous one, so the previous one must be
-//! unreachable, and no quorum may depend on it.
+//! Admitting a new incarnation of a broker id permanently retires the previous incarnation, which must therefore be
+//! unreachable and not needed for any quorum.
 //!
 //! ```text
 //! hello with a claim ─► admitted ─► registered ─► gets a snapshot with that registration, and votes on the metadata
@@ -39,16 +39,16 @@ pub enum AdmissionWait {
     FormerRuns,
     NoMetadataQuorum,
     NoLaneQuorum,
-    /// A lane has no quorum, and the bucket may have records that its other replicas lack.
-    /// `--accept-lost-files` has no effect then.
+    /// A lane has no quorum, and the bucket may have records that the lane's other replicas lack. `--accept-lost-files`
+    /// has no effect in this case.
     BucketMayHaveMore,
     /// Only the controller leader knows whether anything is blocking the admission.
     Pending,
 }
 
 impl AdmissionWait {
-    /// `is_linked` is whether this broker has a link to the previous incarnation, and `has_leader` whether it can reach
-    /// a controller leader.
+    /// Determines why the admission is waiting. `is_linked` is whether this broker has a link to the previous
+    /// incarnation, and `has_leader` is whether this broker can reach a controller leader.
     pub fn of(state: &State, id: BrokerId, is_linked: bool, has_leader: bool) -> Self {
         if is_linked {
             Self::FormerRuns
@@ -143,7 +143,7 @@ pub(super) fn command(
     accepts_loss: bool,
     cluster: LiveCluster<'_>,
 ) -> Result<Command, Outcome> {
-    // The broker resends its claim until its hello is accepted.
+    // The incarnation may already be admitted, because the broker resends its claim until its hello is accepted.
     if state.incarnation_of(id) == Some(incarnation) {
         return Err(Outcome::Applied);
     }

@@ -12,8 +12,8 @@
 //! ```
 //! Balancing is slow on purpose. It pauses while any lane is being transferred or any load is unknown. An imbalance has
 //! to persist for two checks, and again after each transfer. A transfer works as if an operator had requested it:
-//! nothing is lost, and its target becomes the preferred leader. The same loads can never cause it to be undone,
-//! because the higher load of the two cores has decreased.
+//! nothing is lost, and its target becomes the preferred leader. The same loads can never cause a transfer to be
+//! undone, because the higher load of the two cores has decreased.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -68,7 +68,8 @@ impl Balancer {
         self.next_check
     }
 
-    /// Checks the loads. Returns a command to propose. If it is not proposed, the next check returns it again.
+    /// Checks the loads, and returns a command to propose. If the command is not proposed, the next check returns it
+    /// again.
     pub fn check(&mut self, now: Monotonic, state: &State, failover: &Failover) -> Option<Command> {
         self.next_check = now + self.config.every;
         let before = std::mem::take(&mut self.overloaded);

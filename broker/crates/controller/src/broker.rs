@@ -28,9 +28,9 @@ pub const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIF
 /// A broker as it registered itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokerRecord {
-    /// Never 0.
+    /// The broker's id, which is never 0.
     pub id: BrokerId,
-    /// Identity of its disks. Changes only after an admission, see `admission.rs`.
+    /// Identity of the broker's disks. It changes only after an admission, see `admission.rs`.
     pub incarnation: Incarnation,
     /// Random number generated each time the process starts.
     pub life: u64,
@@ -40,17 +40,17 @@ pub struct BrokerRecord {
     pub rack: Box<str>,
     /// Where Kafka clients reach the broker. `None` if it has no Kafka listener.
     pub kafka: Option<KafkaEndpoint>,
-    /// 1 to `SHARDS_MAX`. Can change when the process restarts.
+    /// Number of shards, from 1 to `SHARDS_MAX`. It can change when the process restarts.
     pub shards: u16,
     /// The broker's data directories, sorted. 1 to `DISKS_MAX`. A replica may still be assigned to a directory that the
     /// broker has lost.
     pub directories: Arc<[DirectoryId]>,
-    /// Generation of its disks, used to detect a disk restored from an old copy. The broker increments it periodically,
-    /// but only once the metadata has the previous value.
+    /// Generation of the broker's disks, used to detect a disk restored from an old copy. The broker increments the
+    /// generation periodically, but only once the metadata has the previous value.
     pub age: u32,
-    /// The highest cluster version that its program supports.
+    /// The highest cluster version that the broker's program supports.
     pub cluster_version: u16,
-    /// Empty in the first registration of a new broker.
+    /// The broker's optional settings, which are empty in the first registration of a new broker.
     pub options: BrokerOptions,
 }
 
@@ -86,8 +86,8 @@ impl BrokerRecord {
         }
     }
 
-    /// A broker of a recovered cluster, until it registers itself. It has no address, so the other brokers find it only
-    /// through their configuration.
+    /// Creates the placeholder record for a broker of a recovered cluster, which stands until the broker registers
+    /// itself. The record has no address, so the other brokers can find that broker only through their configuration.
     pub fn awaited(
         id: BrokerId,
         incarnation: Incarnation,

@@ -26,7 +26,7 @@ const DETACHED: &str = "an operator has detached it";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BucketRecord {
-    /// The location of the cluster's objects. Empty until a claim has been stored there.
+    /// The URL where the cluster's objects are stored. Empty until a claim has been stored there.
     pub url: Box<str>,
     pub settings: BucketSettings,
     pub role: BucketRole,
@@ -42,7 +42,7 @@ pub struct BucketRecord {
     pub inspections: Inspections,
 }
 
-/// All times are in ms.
+/// The tiered storage settings. All times are in ms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BucketSettings {
     /// How long records stay on local disks, unless their topic overrides it.
@@ -54,7 +54,7 @@ pub struct BucketSettings {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BucketRole {
     /// The brokers are probing this URL. `attempt` is the metadata version at which probing began. `settings` take
-    /// effect once the claim is stored. Before cluster version 4, they are already in the record.
+    /// effect once the claim is stored. Before cluster version 4, the settings are already in the record.
     Attaching { url: Box<str>, attempt: u64, consent: Consent, settings: Option<BucketSettings> },
     /// The cluster uploads, evicts and deletes.
     Owner,
@@ -66,7 +66,8 @@ pub enum BucketRole {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consent {
     None,
-    /// A copy of this cluster, or a cluster restored from it, loses the bucket. The bucket may also be missing objects.
+    /// This cluster takes the bucket away from its current owner, which is a copy of this cluster or a cluster restored
+    /// from it. The bucket may also be missing objects.
     TakeOver,
     /// Occurs only in metadata from release 0.4.0, and allows nothing.
     StartEmpty,
@@ -74,11 +75,11 @@ pub enum Consent {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Points {
-    /// The last number assigned to a restore point, and the attempt that got it. The restore point's object may not
-    /// exist.
+    /// The last number assigned to a restore point. `attempt` identifies the attempt that received this number. The
+    /// restore point's object may not exist.
     pub number: u64,
     pub attempt: u64,
-    /// `None` until this generation has a restore point.
+    /// The newest restore point, or `None` until this generation has one.
     pub newest: Option<StoredPoint>,
     /// Metadata version at which an operator last requested a restore point.
     pub wanted_at: u64,
@@ -108,31 +109,31 @@ pub struct Inspections {
     pub erased: Vec<(LaneId, u64)>,
 }
 
-/// Records are evicted from disk only while the bucket is intact.
+/// Whether the bucket is known to be intact. Records are evicted from disk only while it is.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum BucketCondition {
-    /// Another cluster may have deleted objects that this one refers to.
+    /// The bucket has not been checked, and another cluster may have deleted objects that this cluster refers to.
     #[default]
     Unchecked,
     Intact,
-    /// If `objects` is empty, the claim is missing. Otherwise it holds the nonces of the defective objects, whose
-    /// repair has to wait for cluster version 4.
+    /// If `objects` is empty, the claim is missing. Otherwise `objects` holds the nonces of the defective objects,
+    /// whose repair has to wait for cluster version 4.
     Damaged {
         finding: Box<str>,
         objects: Vec<u64>,
     },
-    /// Requires cluster version 4 or later.
+    /// Some objects are missing or damaged. This variant requires cluster version 4 or later.
     Defective(Defects),
 }
 
-/// Missing or damaged objects. In each repair attempt, their lanes repair their roots, the cluster takes a restore
-/// point, and an inspection checks the result.
+/// Missing or damaged objects. In each repair attempt, the affected lanes repair their roots, the cluster takes a
+/// restore point, and an inspection checks the result.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Defects {
     pub stage: DefectStage,
     /// Tells the operator which records are lost, or why a repair is needed.
     pub finding: Box<str>,
-    /// The nonces of the objects. Repairs and inspections read these again.
+    /// The nonces of the defective objects. Repairs and inspections read these objects again.
     pub objects: Vec<u64>,
     pub lanes: Vec<LaneId>,
     /// Metadata version at which the current repair attempt began, or 0 between attempts.
@@ -192,8 +193,8 @@ pub enum BucketChange {
         generation: u64,
         by: Successor,
     },
-    /// Rejected unless the number is the next one, so that restore points from two controllers are numbered in the
-    /// order of their cuts.
+    /// Assigns a number to a restore point. Rejected unless the number is the next in sequence, so that restore points
+    /// from two controllers are numbered in the order of their cuts.
     NumberPoint {
         generation: u64,
         number: u64,
@@ -220,7 +221,8 @@ pub enum Successor {
     ListedPoint {
         number: u64,
     },
-    /// Another writer's restore point had the number that this cluster assigned to its own.
+    /// Another writer stored a restore point under a number that this cluster had assigned to one of its own restore
+    /// points.
     ConflictingPoint,
 }
 
@@ -336,8 +338,8 @@ impl BucketRecord {
             BucketRole::Attaching { url: url.into(), attempt: version, consent, settings: None };
         match old {
             _ if !settings.is_valid() || !is_text(url) || url.is_empty() => None,
-            // An owner must detach before changing its URL. It then stops writing, so that a copy of its objects to the
-            // new location is complete.
+            // A cluster that owns its bucket must detach before changing the URL. Detaching stops its writes, so that
+            // the objects can be copied completely to the new location.
             Some(old) if old.is_owner() => {
                 (*old.url == *url).then(|| Self { settings, ..old.clone() })
             }
@@ -356,7 +358,7 @@ impl BucketRecord {
     }
 
     /// Like [`Self::attach`], with two differences. The settings stay unchanged if attaching fails. And if the cluster
-    /// owns the bucket but its claim is missing, it makes a new claim.
+    /// owns the bucket but its claim is missing, the cluster makes a new claim.
     fn attach_again(
         &self,
         url: &str,
@@ -454,9 +456,11 @@ impl BucketRecord {
         self.role = BucketRole::ReadOnly { reason: reason.into() };
     }
 
-    /// The objects may have been copied, so `url` can differ from the one in the restore point.
+    /// Called when the cluster has been restored from the bucket at `url`. The objects may have been copied to a new
+    /// location, so `url` can differ from the URL in the restore point.
     pub(crate) fn on_restored(&mut self, url: &str, generation: Option<u64>, now: Wall) {
-        // A verification downloads the whole bucket, and the operator requested it only for the original cluster.
+        // Drop any pending verification request. A verification downloads the whole bucket, and the operator requested
+        // it only for the original cluster.
         self.inspections.verify_wanted_at = 0;
         match generation {
             Some(generation) => self.on_claimed(url.into(), generation, self.founder, now),

@@ -72,7 +72,7 @@ pub enum Change {
     TopicDelete {
         name: Box<str>,
     },
-    /// Never deletes a newer topic of the same name.
+    /// Deletes a topic by id, so that a newer topic of the same name is never deleted.
     TopicDeleteById {
         topic: TopicId,
     },
@@ -85,7 +85,7 @@ pub enum Change {
     TopicExtend {
         name: Box<str>,
         lane: LaneId,
-        /// The owner of the queue, which becomes the creator of a new topic.
+        /// The owner of the queue. If the topic has to be created, this principal becomes its creator.
         creator: Option<Principal>,
     },
     /// Records whether a queue of the topic delivers in order by key.
@@ -272,7 +272,7 @@ impl ChangeRequest {
     }
 }
 
-/// Written by hand, because a change that wraps an operation uses the operation's tag.
+/// This impl is written by hand, because a change that wraps an operation uses the operation's tag.
 impl Variants for Change {
     fn tag(&self) -> u8 {
         match self {

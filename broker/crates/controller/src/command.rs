@@ -228,8 +228,9 @@ pub enum Command {
         broker: BrokerId,
         to: DirectoryId,
     },
-    /// Ends the move with this number. If its copy is complete, the copy becomes the replica. Rejected if the broker
-    /// has since registered a process other than `life`, because that process may have written to the old files.
+    /// Ends the move with this number. If the files were copied completely, the new files become the replica. Rejected
+    /// if the broker has since registered a process other than `life`, because that process may have written to the old
+    /// files.
     LaneEndDiskMove {
         lane: LaneId,
         number: u64,
@@ -364,7 +365,8 @@ pub(crate) fn read_marks(reader: &mut Reader<'_>) -> Result<Vec<u64>, DecodeErro
     reader.get_if(|marks: &Vec<u64>| (1..=QUEUES_PER_TOPIC_MAX).contains(&marks.len()))
 }
 
-/// The tag is checked first, so that forged bytes cannot nest commands indefinitely.
+/// Reads the command inside a `Charged` command. The tag is checked first, so that forged bytes cannot nest commands
+/// indefinitely.
 fn read_charged(reader: &mut Reader<'_>) -> Result<Box<Command>, DecodeError> {
     let tag = reader.get_if(|tag: &u8| matches!(tag, 2 | 4 | 23 | 25))?;
     Command::read_fields(tag, reader).map(Box::new)
@@ -392,7 +394,7 @@ pub(super) fn read_group(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeErro
     (1..=GROUP_NAME_BYTES_MAX).contains(&name.len()).then(|| name.into()).ok_or(DecodeError)
 }
 
-/// Rejects an invalid name early, because no topic can have it.
+/// Reads a topic name. An invalid name is rejected right here, because no topic can have it.
 pub(super) fn read_name(reader: &mut Reader<'_>) -> Result<Box<str>, DecodeError> {
     let name = reader.text()?;
     if is_valid_name(name) { Ok(name.into()) } else { Err(DecodeError) }
@@ -552,7 +554,7 @@ mod tests {
         for _ in 0..20_000 {
             let mut writer = Writer::new(FORMAT, 1 + random.below(15) as u8);
             for _ in 0..random.below(8) {
-                // Some small values, so that lengths are sometimes valid.
+                // Include some small values, so that length fields are sometimes valid.
                 match random.below(3) {
                     0 => writer.u16(random.below(4) as u16),
                     1 => writer.u32(random.below(4) as u32),

@@ -49,8 +49,8 @@ pub struct Failover {
 }
 
 impl Failover {
-    /// `detect` is the time without contact after which a broker counts as unreachable, and all its lanes get new
-    /// leaders.
+    /// Creates the supervisor. `detect` is the time without contact after which a broker counts as unreachable, and all
+    /// its lanes get new leaders.
     pub fn new(me: BrokerId, detect: Nanos) -> Self {
         let brokers = BrokerHealth::new(me, detect);
         Self { brokers, lanes: BTreeMap::new(), next_deadline: None }
@@ -59,8 +59,8 @@ impl Failover {
     /// Called when this broker becomes the controller leader. All brokers count as reachable from now on, and no
     /// command is in flight.
     ///
-    /// The exception is `before`, the previous leader, whose last contact time is kept. It was sending heartbeats to
-    /// all brokers, and this election happened because they stopped.
+    /// The exception is `before`, the previous leader, whose last contact time is kept. That leader was sending
+    /// heartbeats to all brokers, and this election happened because the heartbeats stopped.
     pub fn reset(&mut self, now: Monotonic, before: Option<BrokerId>) {
         self.brokers.reset(now, before);
         self.lanes.clear();
@@ -91,7 +91,7 @@ impl Failover {
     pub fn on_report(&mut self, from: BrokerId, report: LaneReport, now: Monotonic) {
         self.brokers.on_contact(from, now);
         match report {
-            // Both reports are ignored for unknown lanes, and neither triggers a command.
+            // Progress and load reports are ignored for unknown lanes, and never trigger a command.
             LaneReport::Progress(progress) => {
                 if let Some(lane) = self.lanes.get_mut(&progress.lane) {
                     lane.reports.on_progress(from, progress, now);
@@ -129,7 +129,7 @@ impl Failover {
             }
         }
 
-        // The report may trigger a command.
+        // The report may trigger a command, so make the next check due now.
         self.next_deadline = Some(now);
     }
 
@@ -149,7 +149,7 @@ impl Failover {
         self.lanes.get(&lane)?.reports.load
     }
 
-    /// Status of brokers and replicas. Only the controller leader has it.
+    /// Returns the status of brokers and replicas. Only the controller leader has this information.
     pub fn replication_status(&self, state: &State, now: Monotonic) -> ReplicationStatus {
         let brokers = state.brokers().map(|broker| broker.id);
         let reachable = brokers.filter(|id| self.brokers.is_reachable(*id, now)).collect();

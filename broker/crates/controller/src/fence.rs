@@ -21,7 +21,7 @@ use corelog_replica::FenceAnswer;
 use super::command::Command;
 use super::lane::{LaneRecord, LaneReplica};
 
-/// How long another candidate waits for the preferred leader.
+/// How long an election waits for the preferred leader when another candidate is available.
 pub const PREFERRED_WAIT: Nanos = Nanos::from_millis(100);
 
 /// All responses from one replica in this epoch.
@@ -30,7 +30,7 @@ struct ReplicaAnswers {
     newest: FenceAnswer,
     /// The lowest readable end across the replica's responses. Each response is an upper bound on what the replica had
     /// acknowledged before the fence, so the lowest is the tightest bound. Responses sent during a repair are ignored,
-    /// because the entries under repair may have been acknowledged. `None` if there is no other response.
+    /// because the entries under repair may have been acknowledged. `None` if all responses were sent during a repair.
     readable_end_min: Option<Position>,
     acked_bound_min: Position,
 }
@@ -115,8 +115,8 @@ impl Fence {
             };
             answers(one).is_some_and(is_whole)
         };
-        // That reasoning does not hold if a quorum of replicas has lost files. The lost files may have held a committed
-        // entry that no other replica has.
+        // Responses from all replicas are not enough if a quorum of replicas has lost files. The lost files may have
+        // held a committed entry that no other replica has.
         let has_lost = |one: &&LaneReplica| {
             answers(one).is_some_and(|answered| answered.newest.has_lost_files)
         };

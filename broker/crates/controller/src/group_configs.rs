@@ -22,7 +22,7 @@ pub enum GroupConfigKey {
     DeliveryLimit,
     RecordLocks,
     DeadLetterTopic,
-    /// Has no effect, because a queue always reads committed records.
+    /// This config has no effect, because a queue always reads committed records.
     IsolationLevel,
 }
 
@@ -38,7 +38,7 @@ pub enum OffsetReset {
 /// The configs that are set for one group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GroupConfigs {
-    /// The values are valid.
+    /// The value of each config that is set. All values are valid.
     values: BTreeMap<GroupConfigKey, Box<str>>,
 }
 
@@ -46,7 +46,7 @@ pub struct GroupConfigs {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupConfigEdit {
     key: GroupConfigKey,
-    /// `None` deletes the config.
+    /// The new value, or `None` to delete the config.
     value: Option<Box<str>>,
 }
 
@@ -207,7 +207,8 @@ impl GroupConfigs {
     /// The settings that are in effect for the group's queue on this topic.
     pub fn applied_to(&self, settings: &QueueSettings, topic: &str) -> QueueSettings {
         let number = |key| self.get(key).and_then(|value| value.parse().ok());
-        // A group may also consume its own dead-letter topic, which must not create a loop.
+        // A group may also consume its own dead-letter topic. Ignore the config for the queue on that topic, so that
+        // dead letters cannot loop.
         let target = self.get(GroupConfigKey::DeadLetterTopic).filter(|target| *target != topic);
         QueueSettings {
             lease_ms: number(GroupConfigKey::LockDuration).unwrap_or(settings.lease_ms),

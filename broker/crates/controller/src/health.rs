@@ -9,10 +9,12 @@ use corelog_protocol::ids::BrokerId;
 use super::lag::MetadataLag;
 use super::state::State;
 
-/// How long a broker counts as draining after it has said so. Lane leaders resend their offers about every 100 ms.
+/// How long a broker counts as draining after it has reported that it is. Lane leaders resend their transfer offers
+/// about every 100 ms.
 const DRAINING_VALID_FOR: Nanos = Nanos::from_secs(1);
 
-/// The health of all brokers. Every broker records contacts, so that a new controller leader already knows them.
+/// The health of all brokers. Every broker records contacts, so that a new controller leader already knows when each
+/// broker was last heard from.
 #[derive(Clone, Debug)]
 pub struct BrokerHealth {
     /// This broker, which always counts as reachable.

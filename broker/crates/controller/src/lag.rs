@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::BrokerId;
 
-/// A broker lags if an entry committed this long ago is not durable there.
+/// A broker counts as lagging if an entry that was committed this long ago is not yet durable on that broker.
 pub const LAG_PATIENCE: Nanos = Nanos::from_secs(3);
 
 /// An index that a broker has to reach, and a time by which that index was known to be committed.

@@ -18,7 +18,7 @@ pub struct LaneReplica {
     pub directory: DirectoryId,
 }
 
-/// The appointed leader, and the end of its log when it was chosen. It begins to lead only if its log is still
+/// The appointed leader, and the end of its log when it was chosen. The broker begins to lead only if its log is still
 /// readable up to `position`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LaneLeader {
@@ -32,9 +32,9 @@ pub struct LaneLeader {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LeaderTransfer {
     pub to: BrokerId,
-    /// Unique per transfer, so that a late report about an earlier transfer is ignored.
+    /// A number that is unique to this transfer, so that a late report about an earlier transfer is ignored.
     pub number: u64,
-    /// Success makes the target the preferred leader.
+    /// Whether a successful transfer makes the target the preferred leader.
     pub makes_preferred: bool,
 }
 
@@ -43,7 +43,7 @@ pub struct LeaderTransfer {
 pub struct DiskMove {
     pub broker: BrokerId,
     pub to: DirectoryId,
-    /// Unique per move, so that a late report about an earlier move is ignored.
+    /// A number that is unique to this move, so that a late report about an earlier move is ignored.
     pub number: u64,
 }
 
@@ -58,8 +58,8 @@ pub struct Placement {
 /// A lane. Lane 0, which stores the metadata itself, has no record.
 ///
 /// A single-replica lane has one replica and no reassignment in progress. Its leader never changes, and assigns the
-/// epochs of its log itself. A reassignment immediately makes the lane replicated, and canceling it makes the lane
-/// single-replica again:
+/// epochs of its log itself. A reassignment immediately makes the lane replicated, and canceling the reassignment makes
+/// the lane single-replica again:
 ///
 /// ```text
 /// one copy on A ──reassign──► A is elected, B and C learn ──finish──► A, B, C ──reassign──► A, previous A, B, C
@@ -72,20 +72,20 @@ pub struct LaneRecord {
     pub id: LaneId,
     /// 1 to `REPLICAS_MAX` replicas on different brokers. The first is the preferred leader.
     pub replicas: Arc<[LaneReplica]>,
-    /// Never decreases.
+    /// The lane's current epoch, which never decreases.
     pub epoch: Epoch,
-    /// `None` while the replicas are fenced at `epoch` and no leader is appointed.
+    /// The appointed leader, or `None` while the replicas are fenced at `epoch` and no leader has been appointed.
     pub leader: Option<LaneLeader>,
     /// Replicas before the last reassignment. Elections need a quorum of them too, until a leader of the new set has
     /// committed an entry.
     pub previous_replicas: Option<Arc<[LaneReplica]>>,
-    /// Cleared when a leader of a later epoch is appointed.
+    /// The leadership transfer in progress. It is cleared when a leader of a later epoch is appointed.
     pub transfer: Option<LeaderTransfer>,
     /// The replica set after the reassignment in progress, during which `transfer` has the leader as its target. Until
     /// the reassignment finishes, the new replicas are learners: they receive all entries but do not count toward the
     /// quorum.
     pub target_replicas: Option<Arc<[LaneReplica]>>,
-    /// Only one replica moves at a time, because a replica pauses during the switch.
+    /// The disk move in progress. Only one replica moves at a time, because a replica pauses while it switches disks.
     pub disk_move: Option<DiskMove>,
     /// Number of the erasure in progress, during which all replicas remove the data of deleted topics from their files.
     pub erasure: Option<u64>,
@@ -126,7 +126,8 @@ impl LaneRecord {
         layout.shard_of(self.id, self.class)
     }
 
-    /// False for a single-replica lane. The metadata appoints leaders only for replicated lanes.
+    /// Whether the lane is replicated rather than single-replica. The metadata appoints leaders only for replicated
+    /// lanes.
     pub fn is_replicated(&self) -> bool {
         self.replicas.len() > 1
             || self.previous_replicas.is_some()
@@ -138,7 +139,7 @@ impl LaneRecord {
         self.replicas.len() == 1 && self.target_replicas.is_some()
     }
 
-    /// Returns `None` if the broker has no replica in any set.
+    /// Returns where and how the broker has to open its replica, or `None` if the broker has no replica in any set.
     pub fn placement(&self, broker: BrokerId) -> Option<Placement> {
         Some(Placement {
             directory: self.replica_in_any_set(broker)?.directory,
@@ -165,7 +166,8 @@ impl LaneRecord {
         self.previous_replicas = Some(std::mem::replace(&mut self.replicas, next));
     }
 
-    /// Returns these replicas with their current directories, because one may have moved since the set was built.
+    /// Returns these replicas with their current directories, because a replica may have moved to another disk since
+    /// the set was built.
     pub(super) fn with_present_directories(&self, set: &[LaneReplica]) -> Arc<[LaneReplica]> {
         set.iter().map(|new| *self.replica(new.broker).unwrap_or(new)).collect()
     }
@@ -255,8 +257,8 @@ impl LaneRecord {
         are_sets && leads_one_of_them && has_epoch_or_leader && is_move && is_change && is_disk_move
     }
 
-    /// The id is not encoded, because it follows from the position in the snapshot. The class is stored in a separate
-    /// part of the snapshot.
+    /// Writes the record to a snapshot. The lane's id is not encoded, because it follows from the record's position.
+    /// The lane's class is stored in a separate part of the snapshot.
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.put(&self.epoch);
         writer.put(&self.leader);

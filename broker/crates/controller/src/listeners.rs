@@ -2,7 +2,7 @@
 //!
 //! A listener changes only the addresses that are advertised to its clients. Node ids, leaders and replicas are the
 //! same on all listeners, so a broker that lacks the client's listener is listed with its main address, and a health
-//! check reports it.
+//! check reports the missing listener.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ pub const LISTENERS_MAX: usize = 8;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Listeners {
     pub native: BTreeMap<ListenerName, SocketAddr>,
-    /// Each has the layout of the broker's main endpoint.
+    /// The additional Kafka endpoints. Each has the same node layout as the broker's main endpoint.
     pub kafka: BTreeMap<ListenerName, KafkaEndpoint>,
 }
 

@@ -54,7 +54,8 @@ pub const fn voters_wanted(brokers: usize) -> usize {
 /// Returns the next step, if one is due and possible now. Not called while a membership change is in flight.
 pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
     let Facts { members, state, .. } = *facts;
-    // The configured initial brokers are members before they register. Lanes exist once all of them have registered.
+    // Change nothing during joint consensus, or before the cluster has lanes. The configured initial brokers are
+    // members before they register, and the lanes exist once all of them have registered.
     if members.is_joint() || state.lanes().is_empty() {
         return None;
     }
@@ -87,7 +88,7 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
         return (changes.len() == count).then_some(MembershipStep::Change(changes));
     }
 
-    // Fewer voters tolerate fewer failures, so none is demoted while one is unreachable.
+    // Fewer voters tolerate fewer failures, so demote no voter while any voter is unreachable.
     if voters.len() > wanted && voters.iter().all(|id| (facts.is_alive)(*id)) {
         let count = if voters.len().is_multiple_of(2) { 1 } else { 2.min(voters.len() - wanted) };
         let others = voters.iter().rev().filter(|id| **id != facts.leader);
@@ -132,7 +133,8 @@ pub fn unreachable_successor(
 ) -> Option<BrokerId> {
     let (voters, _) = split_removed(&members.voters, state);
     let (learners, _) = split_removed(&members.learners, state);
-    // A removed learner needs no successor. A broker that failed for good must be removable.
+    // Removing a learner needs no successor. This matters because a broker that has failed permanently must be
+    // removable.
     if !voters.contains(&broker) || learners.iter().any(|id| is_alive(*id)) {
         return None;
     }
@@ -158,7 +160,7 @@ impl Facts<'_> {
             if voters.iter().any(|id| (self.is_alive)(*id)) {
                 return Some(MembershipStep::TransferLeadership);
             }
-            // No other voter could lead instead, so a learner becomes a voter first.
+            // The leader itself has to leave, but no other voter could lead instead, so promote a learner first.
             return next
                 .first()
                 .map(|id| MembershipStep::Change(vec![MemberChange::AddVoter(member_id(*id))]));

@@ -15,11 +15,11 @@ use super::view::View;
 pub struct Metadata {
     me: BrokerId,
     state: State,
-    /// Whether part of the metadata could not be read, or its directory failed. The metadata is then served as is, and
-    /// never changes.
+    /// Whether part of the metadata could not be read, or its data directory has failed. The metadata is then served as
+    /// is, and never changes.
     is_failed: bool,
-    /// Whether this broker was removed from the cluster and has left the Raft group. Its metadata may have failed
-    /// before that.
+    /// Whether this broker was removed from the cluster and has left the Raft group. `is_failed` may have been set
+    /// before the removal.
     is_removed: bool,
     /// Whether the state has changed since the last view.
     has_changed: bool,
@@ -113,7 +113,8 @@ impl Metadata {
         }
     }
 
-    /// Applies a committed command. Returns `None` if a newer version wrote it, so that its effect is unknown here.
+    /// Applies a committed command. Returns `None` if a newer release wrote the command, so that its effect is unknown
+    /// here.
     pub fn apply(&mut self, command: &[u8]) -> Option<Outcome> {
         let Ok(command) = Command::decode(command) else {
             self.is_failed = true;
@@ -135,7 +136,7 @@ impl Metadata {
         Some(outcome)
     }
 
-    /// Replaces the state with a snapshot from the leader. Returns false if this version cannot read it.
+    /// Replaces the state with a snapshot from the leader. Returns false if this release cannot read the snapshot.
     pub fn install(&mut self, image: &[u8]) -> bool {
         let Ok(state) = State::from_image(image) else {
             self.is_failed = true;

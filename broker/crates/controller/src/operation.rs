@@ -27,7 +27,7 @@ pub struct Observed<'a> {
     pub usage: &'a Usage,
     /// This broker's record. The state has no record for a standalone broker.
     pub own: &'a BrokerRecord,
-    /// `None` for a standalone broker.
+    /// The state of the other brokers, or `None` for a standalone broker.
     pub cluster: Option<LiveCluster<'a>>,
 }
 
@@ -256,9 +256,9 @@ pub(super) fn transfer(
     Ok(Command::LanePreferLeader { lane, epoch: record.epoch, to })
 }
 
-/// Reassigns the replicas of a lane while keeping it available. The leader must therefore remain, along with a quorum
-/// of the smaller set, which must already be caught up. Added replicas must be reachable, because they copy the log
-/// first.
+/// Reassigns the replicas of a lane while keeping the lane available. The leader must therefore remain, along with a
+/// quorum of the smaller set, which must already be caught up. Added replicas must be reachable, because they copy the
+/// log first.
 ///
 /// A request for the current replicas cancels the reassignment in progress.
 fn replace(

@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(place(&new, 1), [2]);
         assert!(place(&[], 3).is_empty());
         assert!(place(&new, 0).is_empty());
-        // One lane is new. It does not get all additional partitions of the topic.
+        // Lane 3 is new and empty, but it does not get all of the topic's additional partitions.
         let grown = [(1, 1, 900), (2, 1, 900), (3, 0, 0)].map(held);
         assert_eq!(place(&grown, 5), [3, 3, 1, 2, 3]);
     }

@@ -1,7 +1,7 @@
 //! Keeps the lanes in line with the pools that the brokers have registered.
 //!
-//! A pool has no record of its own: it exists while a broker has it. `corelog_protocol::pool` defines the terms, and
-//! the rule that assigns shards.
+//! A pool has no record of its own: it exists as long as any broker has registered it. `corelog_protocol::pool` defines
+//! the terms, and the rule that assigns shards.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,7 +41,7 @@ pub fn next_command(state: &State, observed: Observed<'_>, limits: LaneLimits) -
         if state.lanes_for(None).any(|other| other.id != lane.id) {
             return Some(Command::LaneGive { lane: lane.id, pool });
         }
-        // New topics need an ordinary lane, so add another one before giving away the last.
+        // New topics need an ordinary lane, so add a second ordinary lane before giving the last one to a pool.
         if let Some(command) = add(None, 2) {
             return Some(command);
         }

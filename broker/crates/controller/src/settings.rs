@@ -7,9 +7,9 @@ use corelog_base::limits::{
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClusterSettings {
-    /// Decides which formats the brokers write. Never decreases.
+    /// The cluster version, which decides which formats the brokers write. It never decreases.
     ///
-    /// A new cluster has version 1 until `Boot`. The outcomes of stored commands depend on that.
+    /// A new cluster has version 1 until `Boot`. The outcomes of stored commands depend on that initial value.
     pub version: u16,
     /// The desired replication factor of each lane. If `None`, the brokers' configuration applies.
     pub replicas: Option<u8>,

@@ -40,8 +40,8 @@ use super::topic::{
     TopicSettings, is_valid_name,
 };
 
-/// Result of a command. Known only when the command is applied, because another command may have been committed
-/// before it.
+/// Result of a command. It is known only when the command is applied, because another command may have been committed
+/// first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Done(TopicId),
@@ -60,7 +60,7 @@ pub enum Outcome {
     Protected,
     /// `min.insync.replicas` is larger than the quorum that acknowledges a record.
     QuorumTooSmall,
-    /// Limit of topics, partitions, configs or brokers reached.
+    /// The limit on topics, partitions, configs or brokers has been reached.
     LimitReached,
     /// The account that holds the topic or group has used up its share of topics, partitions or configs.
     ShareUsedUp,
@@ -72,19 +72,20 @@ pub enum Outcome {
     AccessRefused(AccessError),
 }
 
-/// The maps are persistent data structures, so a clone shares every unchanged part. The cost of publishing a new view
-/// to all shards therefore depends on the size of the change and not on the number of topics (up to 20,000).
+/// The cluster's metadata. Its maps are persistent data structures, so a clone shares every unchanged part. The cost of
+/// publishing a new view to all shards therefore depends on the size of the change and not on the number of topics (up
+/// to 20,000).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
     /// Number of applied commands, including rejected ones.
     version: u64,
     /// Lanes 1, 2, 3, … in this order.
     lanes: Arc<Vec<LaneRecord>>,
-    /// Sorted by id.
+    /// The registered brokers, sorted by id.
     brokers: Arc<Vec<BrokerRecord>>,
     /// Removed brokers, sorted. Their ids can register again only after an admission.
     removed_brokers: Vec<BrokerId>,
-    /// Sorted by broker.
+    /// The admissions of empty data directories, sorted by broker.
     admissions: Vec<Admission>,
     /// Number of lanes that the cluster was created with. Their files existed before the first topic.
     first_lanes: u32,
@@ -99,7 +100,7 @@ pub struct State {
     topic_by_range: RedBlackTreeMapSync<PartitionId, TopicId>,
     /// Number of partitions per lane, excluding deleted ones. Indexed like `lanes`.
     partition_counts: Vec<u32>,
-    /// Only the groups that have configs.
+    /// The configs of each group. Groups without configs have no entry.
     group_configs: RedBlackTreeMapSync<Box<str>, GroupConfigs>,
     /// The serialized size of all topic and group configs, plus the list of the accounts that hold them.
     config_bytes: usize,
@@ -132,7 +133,7 @@ impl State {
     pub fn is_healing_paused(&self) -> bool {
         self.is_healing_paused
     }
-    /// `None` if no operator has ever tried to attach a bucket.
+    /// The bucket's record, or `None` if no operator has ever tried to attach a bucket.
     pub fn bucket(&self) -> Option<&BucketRecord> {
         self.bucket.as_deref()
     }
@@ -190,7 +191,7 @@ impl State {
     pub fn is_topic_deleted(&self, id: TopicId) -> bool {
         id.0 < self.next_topic && !self.topics.contains_key(&id)
     }
-    /// `None` if no config is set for the group.
+    /// The group's configs, or `None` if it has none.
     pub fn group_configs(&self, group: &str) -> Option<&GroupConfigs> {
         self.group_configs.get(group)
     }
@@ -223,7 +224,7 @@ impl State {
         ranges.filter_map(|(first, id)| Some((*first, self.topics.get(id)?)))
     }
 
-    /// Increases each time a topic is deleted.
+    /// Number of topics that have been deleted so far.
     pub fn deleted_topic_count(&self) -> usize {
         // Id 0 is never assigned.
         (self.next_topic as usize).saturating_sub(1 + self.topics.size())
@@ -354,7 +355,7 @@ impl State {
         let mut command = match self.topic(name) {
             None => self.topic_create_with(name, count, configs.clone())?,
             Some(topic) if topic.partition_in(lane).is_some() => return Err(Outcome::TopicExists),
-            // The sender has checked this too, but its view may be older.
+            // The sender has made the same check, but its view may be older.
             Some(topic) if !topic.grows_for_dead_letters() => return Err(Outcome::Invalid),
             Some(topic) => {
                 let partitions = Some(topic.settings.partitions + count);
@@ -534,8 +535,8 @@ impl State {
         }
         let Some(lanes) = lanes.get(..added as usize) else { return Outcome::Invalid };
 
-        // This is checked only here, because compaction or an ordered queue may have been added since the command was
-        // proposed.
+        // Key conflicts are checked only when the command is applied, because compaction or an ordered queue may have
+        // been added since it was proposed.
         if let Some(conflict) = topic.key_conflict(settings).filter(|_| !changes.force) {
             return Outcome::KeysWouldMove(conflict);
         }
@@ -551,7 +552,7 @@ impl State {
         // All checks are above this line, because a rejected command must change nothing.
         let mut topic = Topic::clone(topic);
         self.config_bytes = config_bytes;
-        // Leaders maintain the digest under only one cleanup policy, so a policy change invalidates it.
+        // Leaders maintain the queue digest only under the `queue` policy, so a policy change invalidates the digest.
         if topic.settings.cleanup.policy != settings.cleanup.policy {
             self.config_bytes -= topic.mark_bytes();
             topic.queues_digest = 0;
@@ -638,7 +639,8 @@ impl State {
         let Some(id) = self.topic_by_name.get(name).copied() else { return Outcome::UnknownTopic };
         let topic =
             Arc::clone(self.topics.get(&id).expect("names and topics are changed together"));
-        // This is checked only here, because protection may have been enabled since the command was proposed.
+        // Protection is checked only when the command is applied, because it may have been enabled since the command
+        // was proposed.
         if topic.is_protected() {
             return Outcome::Protected;
         }

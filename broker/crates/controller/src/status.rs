@@ -1,8 +1,8 @@
 //! The replication status of the cluster: reachable brokers, progress of each lane's replicas, and the load of its
 //! leader.
 //!
-//! Only the controller leader has this information, and it sends it to any broker that asks. It is a point-in-time view
-//! for display and planning, and no invariant depends on it.
+//! Only the controller leader has this information, and sends it to any broker that asks. The status is a point-in-time
+//! view for display and planning, and no invariant depends on it.
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | token u64 | fields
@@ -29,10 +29,10 @@ pub struct ReplicationStatus {
     pub reachable: Vec<BrokerId>,
     /// Progress of each lane whose leader has reported recently, sorted by lane.
     pub lanes: Vec<LaneProgress>,
-    /// The loads of those lanes, where measured, sorted by lane.
+    /// The load of each lane in `lanes` for which it has been measured, sorted by lane.
     pub loads: Vec<LaneLoad>,
     pub usage: Usage,
-    /// `None` until a new cluster has its first lanes.
+    /// The status of self-healing. `None` until a new cluster has its first lanes.
     pub healing: Option<HealingStatus>,
 }
 

@@ -17,8 +17,8 @@ use super::state::State;
 /// How long a fenced lane waits for more replies when a quorum has replied but no replica is eligible to lead. After
 /// that, the next epoch begins.
 pub(super) const FENCE_RETRY_AFTER: Nanos = Nanos::from_secs(1);
-/// A reachable leader is replaced if it goes this long without reporting that it is serving. Either it cannot start, or
-/// one of its shards is hung.
+/// A reachable leader is replaced if it goes this long without reporting that it is serving. Such a leader either
+/// cannot start or has a hung shard.
 pub(super) const SERVE_TIMEOUT: Nanos = Nanos::from_secs(3);
 /// The delays that start at `FENCE_RETRY_AFTER` and `SERVE_TIMEOUT`. Each doubles with every consecutive failure, at
 /// most four times.
@@ -130,8 +130,8 @@ pub(super) struct LeaderReports {
     progress: Option<(Leadership, LaneProgress, Monotonic)>,
     /// The log end in the previous progress report, if the same leader sent both that report and the latest one.
     pub earlier_end: Option<Lsn>,
-    /// The lane's most recently measured load. After a leader change, it is the previous leader's until the new leader
-    /// has measured its own.
+    /// The lane's most recently measured load. After a leader change, this is the previous leader's measurement until
+    /// the new leader has one.
     pub load: Option<LaneLoad>,
 }
 
@@ -161,9 +161,9 @@ impl LeaderReports {
 /// Consecutive failures. They delay the next attempt.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct Failures {
-    /// Epochs without an elected leader.
+    /// Number of consecutive epochs without an elected leader.
     elections: u32,
-    /// Epochs whose leader never reported that it was serving.
+    /// Number of consecutive epochs whose leader never reported that it was serving.
     leaderships: u32,
     /// The leaders appointed since the lane was last served, oldest first.
     leaders: Vec<BrokerId>,
@@ -177,7 +177,7 @@ struct Proposal {
     /// The lane's epoch, leader and transfer number when the command was proposed. No other command is proposed until
     /// one of these changes.
     basis: (Epoch, Option<BrokerId>, Option<u64>),
-    /// Leader and target, if the command starts a transfer.
+    /// The leader and the target, if the command starts a transfer.
     transfer: Option<[BrokerId; 2]>,
 }
 
@@ -385,7 +385,7 @@ impl LaneSupervision {
         Some(to)
     }
 
-    /// Appoints a leader if the replicas' replies allow it, or begins another epoch if they never will.
+    /// Appoints a leader if the replicas' replies allow an election, or begins another epoch if the replies never will.
     fn check_election(&mut self, lane: &LaneRecord, inputs: &CheckInputs<'_>) -> Check {
         self.phase = Phase::Electing;
         if lane.is_leaving_one_replica()
@@ -400,7 +400,8 @@ impl LaneSupervision {
             );
         }
 
-        // A fence with a later epoch belongs to a command that has not been applied here yet.
+        // The stored fence may have a later epoch than the lane. It then belongs to a command that has not been applied
+        // here yet.
         let Some(fence) = self.fence.as_mut().filter(|fence| fence.epoch() >= lane.epoch) else {
             return Check::wait(NEVER);
         };
@@ -416,7 +417,7 @@ impl LaneSupervision {
             return Check::propose(command, inputs.now);
         }
 
-        // The desired leader may become unreachable while the election waits for it.
+        // Wait for the desired leader only until it would count as unreachable.
         let desired = inputs.brokers.unreachable_at(lane.desired_leader());
         let wait_until = fence.preferred_wait_until().map_or(NEVER, |until| {
             desired.filter(|at| *at > inputs.now).map_or(until, |at| at.min(until))

@@ -12,9 +12,9 @@ use super::state::State;
 #[derive(Debug)]
 pub struct Supervisor {
     pub failover: Failover,
-    /// `None` if balancing is disabled.
+    /// The load balancer, or `None` if balancing is disabled.
     balancer: Option<Balancer>,
-    /// `None` if self-healing is disabled.
+    /// The healer, or `None` if self-healing is disabled.
     pub healer: Option<Healer>,
     /// Version of the state that was checked last.
     checked_version: u64,

@@ -14,7 +14,7 @@ pub(crate) const DEAD_LETTER_SUFFIX: &str = ".dead";
 /// A topic's partition count, and its effective retention and compaction settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TopicSettings {
-    /// 1 to `PARTITIONS_PER_TOPIC_MAX`.
+    /// Number of partitions, from 1 to `PARTITIONS_PER_TOPIC_MAX`.
     pub partitions: u32,
     /// Records older than this may be deleted. `None` means no time limit.
     pub retention_ms: Option<u64>,
@@ -146,7 +146,7 @@ impl PartitionRange {
 pub struct Topic {
     pub id: TopicId,
     pub name: Box<str>,
-    /// Derived from `configs` and the number of partitions.
+    /// The effective settings, derived from `configs` and the number of partitions.
     pub settings: TopicSettings,
     pub configs: TopicConfigs,
     /// Ranges of partition ids, at least one, none empty. Their counts add up to the length of `assignments`.
@@ -177,9 +177,9 @@ pub enum KeyConflict {
 /// Kafka's `local.retention.ms` and `local.retention.bytes`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LocalRetention {
-    /// If `None`, the tiered storage settings apply.
+    /// How long records stay on local disk, in ms. If `None`, the tiered storage settings apply.
     pub age_ms: Option<u64>,
-    /// `None` means no limit.
+    /// Limit on the bytes that stay on local disk, or `None` for no limit.
     pub bytes: Option<u64>,
 }
 
@@ -208,7 +208,8 @@ impl Topic {
         self.configs.integer(ConfigKey::MAX_MESSAGE_BYTES).min(BODY_BYTES_HARD as i64) as u32
     }
 
-    /// Returns `None` if the topic accepts any record, in which case batches need not be parsed for this check.
+    /// Returns the limits on individual records, or `None` if the topic accepts any record. In that case batches need
+    /// not be parsed for this check.
     pub fn record_limits(&self) -> Option<RecordLimits> {
         let time_limit = |key| match self.timestamp_type() {
             TimestampType::CreateTime => self.configs.integer(key),
@@ -237,7 +238,8 @@ impl Topic {
         self.configs.get(ConfigKey::SEGMENT_MS)?.parse().ok()
     }
 
-    /// How much of each partition stays on local disk when tiered storage is enabled. `None` means all of it.
+    /// How much of each partition stays on local disk when tiered storage is enabled. `None` means that all records
+    /// stay.
     pub fn local_retention(&self) -> Option<LocalRetention> {
         // An admin chooses the bucket and could tamper with its contents, so the audit log stays on local disk and is
         // never read from the bucket.
@@ -265,7 +267,7 @@ impl Topic {
     /// Returns the settings and configs after an alteration.
     ///
     /// # Errors
-    /// Returns a user-facing message for the first rule that they would break.
+    /// Returns a user-facing message for the first rule that the new settings and configs would break.
     pub fn altered(
         &self,
         changes: TopicChanges,

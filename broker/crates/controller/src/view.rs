@@ -18,12 +18,13 @@ use super::topic::{LaneAssignment, Topic};
 pub struct View {
     me: BrokerId,
     state: State,
-    /// Version of the previous view, and the topics created, deleted or changed since.
+    /// Version of the previous view. `changed_topics` lists the topics created, deleted or changed since then.
     previous_version: u64,
     changed_topics: Vec<TopicId>,
-    /// Part of the metadata could not be read, so topics may be missing here.
+    /// Whether part of the metadata could not be read, so that topics may be missing from this view.
     is_incomplete: bool,
-    /// Other brokers have reported that this broker was removed. Its own state may not include that command yet.
+    /// Whether other brokers have reported that this broker was removed. This broker's own state may not include the
+    /// removal yet.
     is_notified_of_removal: bool,
     /// The record of a standalone broker. Such a broker never registers, so the record comes from the configuration.
     single_broker: Option<BrokerRecord>,
@@ -83,8 +84,8 @@ impl View {
 
     /// The last epoch in which another broker may have led the lane, or 0 if this process knows of none.
     ///
-    /// Compare it between two views to learn whether another broker was leader in between. The lane's own epoch does
-    /// not show that, because it also increases under the same leader, for example in a reassignment.
+    /// Compare this value between two views to learn whether another broker was leader in between. The lane's own epoch
+    /// does not show that, because it also increases under the same leader, for example in a reassignment.
     pub fn last_epoch_led_elsewhere(&self, lane: LaneId) -> Epoch {
         self.led_elsewhere.get(&lane).copied().unwrap_or(Epoch(0))
     }
@@ -98,7 +99,8 @@ impl View {
         self.is_notified_of_removal || self.state.is_removed(self.me)
     }
 
-    /// The broker that holds this view. 0 in the empty view before the first one.
+    /// The broker that holds this view. The id is 0 in the empty view that a shard has before it receives its first
+    /// real view.
     pub fn me(&self) -> BrokerId {
         self.me
     }
@@ -112,8 +114,8 @@ impl View {
         self.state.lanes().iter().filter(is_new).map(|lane| lane.id).collect()
     }
 
-    /// Topics that may differ from an earlier view. Returns all topics of both if this view is not the direct
-    /// successor.
+    /// Topics that may differ from an earlier view. Returns all topics of both views if this view is not the direct
+    /// successor of `earlier`.
     pub fn topics_changed_since(&self, earlier: &Self) -> Vec<TopicId> {
         let is_next = self.previous_version == earlier.version()
             && !self.is_incomplete

@@ -13,7 +13,7 @@ const RECORDS_PER_BATCH: u32 = 1024;
 
 /// A change of state. Its key in the log is the name of the changed object.
 pub trait JournalRecord: Sized {
-    /// The value in the log, less than 14 KiB.
+    /// Encodes the record as the value to store in the log, which must be less than 14 KiB.
     fn encode(&self) -> Vec<u8>;
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError>;
@@ -52,7 +52,7 @@ impl<R> Default for Journal<R> {
 }
 
 impl<R: JournalRecord> Journal<R> {
-    /// Continues a partition whose replay has ended at this offset.
+    /// Sets the offset at which the journal continues, once the partition's replay has ended there.
     pub fn start_at(&mut self, offset: Offset) {
         self.start = offset;
     }

@@ -68,7 +68,8 @@ const AGE_CHECKS: Backoff = Backoff { first: Nanos::from_secs(2), longest: AGE_I
 /// How long [`Driver::counters`] waits for a shard.
 const COUNTERS_TIME_MAX: Duration = Duration::from_secs(5);
 
-/// The shards of a broker in this process: one pinned executor thread each. Dropping it aborts them.
+/// The shards of a broker in this process, each on its own pinned executor thread. Dropping the driver aborts the
+/// shards.
 #[derive(Debug)]
 pub struct Driver {
     address: SocketAddr,
@@ -303,7 +304,7 @@ impl Driver {
             let counters =
                 counters.recv_timeout(AGE_CHECKS.first.as_duration()).unwrap_or_default();
             if number.is_some() && counters.get("age_registered") != u64::from(identity.age) {
-                // The cluster may never register it, so back off.
+                // The cluster may never register the current age, so back off.
                 pause = AGE_CHECKS.next_pause(pause);
                 return pause.as_duration();
             }
@@ -318,7 +319,7 @@ impl Driver {
         .map(Some)
     }
 
-    /// Address for clients: the configured one, with the port that the kernel chose.
+    /// The address for clients. This is the configured address, with the port that the kernel chose.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
@@ -393,7 +394,7 @@ impl Driver {
         crate::disk::delays::assert_enabled();
         self.shards.iter().for_each(|shard| shard.handle.send(Command::ClockAhead(time)));
         // Wait for the change to take effect. A shard handles commands in order, so once it returns its counters it has
-        // handled the command above. It then rereads its wall clock within a millisecond.
+        // handled the command above. The shard then rereads its wall clock within a millisecond.
         self.counters();
         std::thread::sleep(Duration::from_millis(2));
     }
@@ -493,8 +494,8 @@ impl Driver {
 
 /// Whether each shard is pinned to its core.
 pub(crate) fn should_pin(config: &Config, sizing: &Sizing) -> bool {
-    // Always pin if cores are configured. With housekeeping cores, an unpinned shard would inherit them from the thread
-    // that starts it.
+    // Always pin the shards if any cores are configured. If housekeeping cores are configured, an unpinned shard would
+    // inherit them from the thread that starts it.
     if !config.cores.is_empty() || !config.runtime.housekeeping_cores.is_empty() {
         return true;
     }

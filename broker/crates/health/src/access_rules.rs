@@ -84,7 +84,7 @@ fn dead_rules(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     let mut dead: BTreeSet<Principal> = of_rules.chain(of_quotas).cloned().chain(members).collect();
     dead.retain(|principal| !state.can_match(principal, own));
 
-    // A Deny rule that never matches lets a client in, so the summary mentions it first.
+    // A Deny rule that never matches lets a client in, so the summary mentions such a rule first.
     let mut denies = access.rules().filter(|rule| rule.permission == Permission::Deny);
     let (subject, first) = match denies.find(|rule| dead.contains(&rule.principal)) {
         Some(deny) => ("a Deny", &deny.principal),
@@ -155,7 +155,8 @@ fn covers(wide: &Pattern, narrow: &Pattern) -> bool {
     }
 }
 
-/// All attributes must match, because the same common name in another organizational unit is a different certificate.
+/// Whether `subject` has every attribute of `part`. All attributes must match, because the same common name in another
+/// organizational unit belongs to a different certificate.
 fn has_all_attributes(subject: &Principal, part: &Principal) -> bool {
     let [subject, part] = [subject, part].map(|it| it.certificate_name().unwrap_or_default());
     part.split(',').all(|wanted| subject.split(',').any(|attribute| attribute == wanted))

@@ -5,7 +5,7 @@ use corelog_base::limits::SHARDS_MAX;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{SLOW_REQUESTS_MAX, SlowRequest};
 
-/// Maximum number of groups in a report, and of queues.
+/// The most groups that a report lists. The same limit applies to queues.
 pub const BACKLOGS_MAX: usize = 100;
 /// The upper bound of the first produce latency bucket. Each subsequent bound is twice the previous one.
 pub const FIRST_BOUND_US: u64 = 8;
@@ -16,7 +16,7 @@ pub const BOUNDS: usize = 20;
 pub struct Activity {
     /// The broker's software version.
     pub version: Box<str>,
-    /// In shard order.
+    /// The totals of each shard, in shard order.
     pub shards: Vec<ShardTotals>,
     /// Each shard's slowest produce request of the last two seconds, slowest first.
     pub slowest: Vec<SlowRequest>,
@@ -32,7 +32,7 @@ pub struct ShardTotals {
     pub records_in: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// Acknowledged produce requests by their time in the broker. See [`BOUNDS`].
+    /// A histogram of acknowledged produce requests, by the time that they spent in the broker. See [`BOUNDS`].
     pub produce_buckets: Vec<u64>,
 }
 
@@ -48,7 +48,7 @@ pub struct Backlogs {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Backlog {
     pub records: u64,
-    /// How long the oldest of these records has been waiting.
+    /// How long the oldest record in the backlog has been waiting.
     pub seconds: u64,
 }
 

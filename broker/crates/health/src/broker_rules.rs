@@ -124,7 +124,8 @@ fn check_disk(
     evaluation.add(condition, format!("{id}/{directory}"), summary, advice);
 }
 
-/// Trimming topics helps only if their records take up a significant part of the space.
+/// Returns advice on how to free disk space. Trimming topics is suggested only if their records take up a significant
+/// part of the disk.
 fn space_advice(disk: &Disk) -> &'static str {
     if disk.live_bytes >= disk.used_bytes.saturating_add(disk.free_bytes) / 4 {
         "add a disk to `data`, or find large topics with `corelog topic list` and trim them or shorten their retention"
@@ -151,7 +152,7 @@ fn check_data(evaluation: &mut Evaluation<'_>, id: BrokerId, report: &BrokerRepo
         }
     }
 
-    // Only a lane with other replicas has a source for the repair.
+    // A lane can be repaired only if it has other replicas to copy from.
     let is_replicated = |lane: &LaneId| {
         evaluation.facts.view.lane(*lane).is_some_and(|record| record.is_replicated())
     };
@@ -181,7 +182,7 @@ fn check_data(evaluation: &mut Evaluation<'_>, id: BrokerId, report: &BrokerRepo
     }
 }
 
-/// `problem` is a sentence that begins with the file's path.
+/// Reports a lost file. `problem` is a sentence that begins with the file's path.
 fn add_lost_file(evaluation: &mut Evaluation<'_>, id: BrokerId, lane: LaneId, problem: &str) {
     let (condition, state, advice) = match evaluation.facts.view.lane(lane) {
         Some(record) if record.is_replicated() => (

@@ -13,10 +13,11 @@ pub struct BucketReport {
     /// The lanes that the sender leads.
     pub lanes: Vec<LaneUse>,
     pub requests: RequestCounts,
-    /// One of the lanes whose uploads fail, with the cause. The metadata lane stands for the whole broker.
+    /// One of the lanes whose uploads fail, with the cause. A failure that affects the whole broker is reported under
+    /// the metadata lane.
     pub upload_failure: Option<(LaneId, Box<str>)>,
     pub read_failure: Option<FailedRead>,
-    /// Only from the controller leader.
+    /// The status of restore points and inspections. Only the controller leader reports it.
     pub keeper: Option<KeeperReport>,
 }
 
@@ -30,7 +31,7 @@ pub struct LaneUse {
     pub evicted_partitions: u32,
 }
 
-/// Counts since the broker started.
+/// The numbers of bucket requests since the broker started.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RequestCounts {
     pub puts: u64,

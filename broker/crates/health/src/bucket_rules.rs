@@ -12,11 +12,13 @@ use super::evaluation::Evaluation;
 use super::holds::Symptom;
 use super::wording::duration;
 
-/// Uploads are retried, so a brief failure needs no operator.
+/// How long uploads must keep failing before the problem is reported. Uploads are retried, so a brief failure needs no
+/// operator.
 const UPLOAD_FAILURE_TIME: Nanos = Nanos::from_secs(10);
-/// After a startup or failover, the next restore point takes a moment.
+/// How long the newest restore point must stay too old before the problem is reported. After a startup or failover,
+/// creating the next restore point takes a moment.
 const OLD_POINT_TIME: Nanos = Nanos::from_secs(10);
-/// The newest restore point is too old after this many intervals, but no sooner than a minute.
+/// The newest restore point counts as too old after this many intervals, or after a minute if that is longer.
 const POINT_INTERVALS_MAX: u64 = 3;
 const POINT_AGE_MS_MIN: u64 = 60_000;
 /// How much of a problem found by an inspection is quoted in a summary.
@@ -137,7 +139,8 @@ fn check_record(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
     }
 }
 
-/// A summary is also the first line of `cluster status`, and the banner of the console.
+/// Shortens a long inspection result for use in a summary, because a summary is also the first line of `cluster status`
+/// and the console's banner.
 fn shortened(finding: &str) -> String {
     if finding.len() <= FINDING_BYTES_MAX {
         return finding.into();
@@ -272,7 +275,8 @@ fn check_point_age(
     evaluation.add(Condition::RestorePointOld, "", format!("{state}; {cause}"), advice);
 }
 
-/// A disk that is low on space normally evicts records by itself, so an operator should first look at why it cannot.
+/// Adds a hint about the bucket to each full-disk problem. A disk that is low on space normally evicts records by
+/// itself, so an operator should first check why eviction is not possible.
 fn explain_full_disks(
     evaluation: &mut Evaluation<'_>,
     record: &BucketRecord,

@@ -27,7 +27,7 @@ pub(super) const PARTITIONS_MAX: usize = 10;
 pub struct BusyLane {
     pub lane: LaneId,
     pub rates: Traffic,
-    /// The busiest first.
+    /// The lane's partitions with their traffic, busiest first.
     pub partitions: Vec<(PartitionId, Traffic)>,
 }
 
@@ -84,8 +84,8 @@ impl LaneMeter {
             ranked.extend(topics.into_iter().enumerate().map(|(rank, topic)| (rank, lane, topic)));
         }
 
-        // The list is truncated, so put every lane's busiest topic before any lane's second. Otherwise the lanes of a
-        // lightly loaded core could be left out entirely.
+        // The list is truncated, so put every lane's busiest topic before any lane's second-busiest topic. Otherwise
+        // the lanes of a lightly loaded core could be left out entirely.
         ranked.sort_by_key(|(rank, _, (_, traffic))| (*rank, Reverse(load(*traffic))));
         let loads = ranked.into_iter().take(TOPIC_LOADS_MAX).map(|(_, lane, (topic, traffic))| {
             let Traffic { records_in, bytes_in, bytes_out, .. } = traffic.per_second(elapsed);
@@ -126,7 +126,8 @@ fn busiest_first(
     partitions
 }
 
-/// The sum of all brokers' reports about a lane. Followers serve readers too, and the leader may just have changed.
+/// The sum of all brokers' reports about a lane. The leader's report alone is not enough, because followers serve
+/// readers too, and the leader may just have changed.
 pub(super) fn sum_of<'a>(
     lane: LaneId,
     reports: impl Iterator<Item = &'a BrokerReport>,

@@ -22,7 +22,7 @@ const DIAL: Nanos = Nanos::from_secs(1);
 const MISSING: Nanos = Nanos::from_secs(10);
 const CLOCK_OFF_MS: u64 = 2_000;
 /// An account is reported when it uses more than this percentage of its share. An account with 10,000 topics stays
-/// below it.
+/// below this percentage.
 const METADATA_SHARE_PERCENT: usize = 90;
 
 pub fn apply(evaluation: &mut Evaluation<'_>) {
@@ -36,7 +36,7 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
     evaluation.unreachable.clone_from(&unreachable);
     if is_cut_off(evaluation) {
         // This broker is the one that is cut off, and the others may be healthy. Report only that, because any problem
-        // reported about them or about quorums would be a guess.
+        // reported about the other brokers or about quorums would be a guess.
         report_cut_off(evaluation);
     } else {
         report_unreachable(evaluation);
@@ -212,7 +212,8 @@ fn report_twins(evaluation: &mut Evaluation<'_>) {
     }
 }
 
-/// Advice on how to copy a broker's replicas elsewhere. Returns `None` without a quorum, because the command needs one.
+/// Advice on how to copy a broker's replicas elsewhere. Returns `None` without a quorum, because the command needs a
+/// quorum.
 fn replacement(evaluation: &Evaluation<'_>, id: BrokerId) -> Option<String> {
     if break_quorum(evaluation, |voter| evaluation.unreachable.contains(voter)) {
         return None;
@@ -269,7 +270,7 @@ fn check_replicas(
         let (mut unflushed, mut copying) = (Vec::new(), Vec::new());
         for fault in &report.faults {
             match *fault {
-                // The lost-file problem already gives the remedy.
+                // Skip this fault, because the lost file is reported as its own problem, which includes the remedy.
                 Fault::LogFailed { lane, .. } if report.has_lost_file(lane) => {}
                 Fault::LogFailed { lane, .. } => _ = absent.insert((lane, id)),
                 Fault::FirstCopy { lane } => copying.push(lane),
@@ -309,7 +310,8 @@ fn check_replicas(
     for (lane, broker) in &absent | &silent {
         if evaluation.holds.has_lasted(Symptom::NoReplica(lane, broker), MISSING) {
             absent.insert((lane, broker));
-            // The disk problem already gives the remedy.
+            // Leave out a replica whose disk has failed, because the disk is reported as its own problem, which
+            // includes the remedy.
             if !has_failed_log(evaluation, broker, lane) {
                 missing.entry(broker).or_default().push(lane);
             }
@@ -345,8 +347,8 @@ fn has_failed_log(evaluation: &Evaluation<'_>, broker: BrokerId, lane: LaneId) -
     report.is_some_and(|report| report.faults.iter().any(is_failure) && !report.has_lost_file(lane))
 }
 
-/// Reports lanes with fewer replicas than are both wanted and possible, which happens when brokers have joined or a
-/// change was interrupted.
+/// Reports lanes that have fewer replicas than they should, even though more are possible. This happens when brokers
+/// have joined or a change was interrupted.
 fn check_replica_count(evaluation: &mut Evaluation<'_>) {
     let state = evaluation.facts.view.state();
     let brokers = state.brokers().filter(|broker| !state.is_draining(broker.id)).count();
@@ -378,7 +380,7 @@ struct Affected {
 }
 
 impl Affected {
-    /// The steps that restore the lanes' replicas. Returns `None` if none are missing.
+    /// The steps that restore the lanes' replicas. Returns `None` if no replica is missing.
     fn cure(&self, evaluation: &Evaluation<'_>) -> Option<String> {
         let step = |verb: &str, brokers: &BTreeSet<BrokerId>| {
             let names = evaluation.name_brokers(brokers.iter().copied());
@@ -460,7 +462,7 @@ fn check_quorums(evaluation: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, Bro
     }
 }
 
-/// Compares each clock with the median, so that all brokers blame the same one.
+/// Compares each clock with the median, so that all brokers blame the same clock.
 fn check_clocks(evaluation: &mut Evaluation<'_>) {
     let mut clocks: Vec<_> =
         evaluation.reports().map(|(id, _)| (evaluation.brokers[&id].clock_ahead_ms, id)).collect();

@@ -49,7 +49,7 @@ impl<'a> Evaluation<'a> {
         self.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.current_report()?)))
     }
 
-    /// Returns `broker 2 (10.0.0.2:7420)`.
+    /// Formats a broker for a message, for example `broker 2 (10.0.0.2:7420)`.
     pub fn broker(&self, id: BrokerId) -> String {
         self.name_brokers([id])
     }
@@ -62,7 +62,7 @@ impl<'a> Evaluation<'a> {
         listed("broker", ids.into_iter().map(name))
     }
 
-    /// Returns `the metadata and 6 lanes (topics a, b)`.
+    /// Formats a list of lanes for a message, for example `the metadata and 6 lanes (topics a, b)`.
     pub fn lanes(&mut self, lanes: &[LaneId]) -> String {
         self.affected.describe(self.facts.view.state(), lanes)
     }

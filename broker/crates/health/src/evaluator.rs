@@ -56,7 +56,8 @@ pub struct Evaluator {
 enum CatchUp {
     #[default]
     Pending,
-    /// This state is final, because lag under load must not take a serving broker out of its load balancer.
+    /// The replicas have caught up. This state is final, because lag under load must not take a serving broker out of
+    /// its load balancer.
     Done,
 }
 
@@ -67,12 +68,12 @@ pub struct KnownBroker {
     pub report: Option<BrokerReport>,
     /// How far the broker's clock is ahead of ours, minus the report's transit time.
     pub clock_ahead_ms: i64,
-    /// `None` if the broker is unreachable.
+    /// When the latest report arrived. `None` if the broker is unreachable.
     reported_at: Option<Monotonic>,
 }
 
 impl KnownBroker {
-    /// `None` if the broker is unreachable.
+    /// The broker's latest report, or `None` if the broker is unreachable.
     pub fn current_report(&self) -> Option<&BrokerReport> {
         self.reported_at.and(self.report.as_ref())
     }
@@ -187,8 +188,8 @@ impl Evaluator {
 
     /// The followers that their leaders report as out of sync.
     ///
-    /// A broker that has just started may be far behind, so its own replicas count too, until their leaders have
-    /// reported.
+    /// A broker that has just started may be far behind, so its own replicas also count as out of sync until their
+    /// leaders have reported.
     pub fn out_of_sync(&self, facts: &ClusterFacts) -> OutOfSync {
         let reports = self.brokers.values().filter_map(KnownBroker::current_report);
         let mut replicas: OutOfSync =

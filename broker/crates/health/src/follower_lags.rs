@@ -47,7 +47,8 @@ impl FollowerLags {
         self.0.values().filter_map(|lag| lag.fault(now)).collect()
     }
 
-    /// As in Kafka, a follower falls out of sync slowly, and is in sync again only when it has caught up.
+    /// Returns the followers that are out of sync. As in Kafka, a follower falls out of sync only after a delay, and is
+    /// in sync again only when it has caught up.
     pub fn out_of_sync(&self, now: Monotonic) -> Vec<(LaneId, BrokerId)> {
         let lagging =
             self.0.iter().filter(|(_, lag)| !lag.has_caught_up && lag.age(now) > Nanos(0));
@@ -87,7 +88,7 @@ impl Lag {
         self.unreached.retain(|(_, end)| Some(*end) > durable_end && *end <= leader_end);
     }
 
-    /// Returns 0 if the follower has all entries as of the previous evaluation.
+    /// The follower's lag, which is 0 if the follower has all entries as of the previous evaluation.
     fn age(&self, now: Monotonic) -> Nanos {
         self.unreached.front().map_or(Nanos(0), |(at, _)| now - *at)
     }

@@ -1,4 +1,5 @@
-//! Health checks for self-healing: whether it will make up for an absent broker, or an operator is needed.
+//! Health checks for self-healing. They determine whether self-healing will replace an absent broker's replicas or an
+//! operator has to act.
 
 use corelog_protocol::message::{HealingState, HealingStatus};
 
@@ -30,7 +31,7 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
     evaluation.add(Condition::HealingStopped, "", summary, advice);
 }
 
-/// Adds a note to an unreachable-broker problem that the operator may not need to run any command.
+/// Adds a note to each unreachable-broker problem, saying that self-healing may make a manual command unnecessary.
 fn add_outlook(evaluation: &mut Evaluation<'_>, healing: HealingStatus) {
     let state = evaluation.facts.view.state();
     let working = evaluation.reports().filter(|(id, _)| !state.is_draining(*id)).count();

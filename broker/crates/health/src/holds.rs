@@ -35,7 +35,7 @@ impl Holds {
         self.previous = std::mem::take(&mut self.current);
     }
 
-    /// Notes that the symptom is present, and returns whether it has been for `time`.
+    /// Records that the symptom is present, and returns whether it has been present for `time`.
     pub fn has_lasted(&mut self, symptom: Symptom, time: Nanos) -> bool {
         let since = self.previous.get(&symptom).copied().unwrap_or(self.now);
         self.current.insert(symptom, since);

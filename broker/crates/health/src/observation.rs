@@ -18,7 +18,7 @@ use super::bucket::BucketReport;
 use super::report::{Fault, Membership};
 use super::shares::ResourceUse;
 
-/// How much an observation covers.
+/// How much of a shard's state an observation covers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Depth {
     Lanes,
@@ -31,13 +31,13 @@ pub enum Depth {
 /// The state of one shard.
 #[derive(Debug, Default)]
 pub struct Observation {
-    /// Only from shard 0.
+    /// The facts about the cluster. Only shard 0 provides them.
     pub cluster: Option<ClusterFacts>,
-    /// Lanes that serve here, as leader or as follower of a live leader.
+    /// The lanes that this shard serves, either as leader or as follower of a live leader.
     pub served: Vec<LaneId>,
     pub followers: Vec<Follower>,
     pub faults: Vec<Fault>,
-    /// Traffic since the previous observation, of the partitions that had any.
+    /// The traffic of each partition since the previous observation. Partitions without traffic are omitted.
     pub traffic: Vec<(PartitionId, Traffic)>,
     /// The live bytes of the partitions that have received records since the previous observation. Empty if there is no
     /// disk space quota.
@@ -47,11 +47,11 @@ pub struct Observation {
     /// The slowest produce request of the last two seconds.
     pub slowest: Option<SlowRequest>,
     pub inventory: Option<Inventory>,
-    /// `None` if the cluster has no bucket.
+    /// The shard's tiered storage activity. `None` if the cluster has no bucket.
     pub bucket: Option<BucketReport>,
 }
 
-/// Counts since the shard started.
+/// A shard's cumulative counters since it started.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     pub work: ShardTotals,
@@ -74,7 +74,7 @@ pub struct ClusterFacts {
     pub brokers: Vec<(BrokerId, Option<SocketAddr>)>,
     pub voters: Vec<BrokerId>,
     pub knows_controller: bool,
-    /// Only on the controller leader.
+    /// The self-healing status. Set only on the controller leader.
     pub healing: Option<HealingStatus>,
     /// The data directories' paths, indexed by number. Empty for a directory that the broker no longer has.
     pub directories: Vec<String>,
@@ -114,6 +114,6 @@ pub struct Inventory {
     pub partitions: Vec<(PartitionId, u64)>,
     /// Groups that this shard coordinates, the stuck ones first.
     pub groups: Vec<GroupSummary>,
-    /// Problems of these groups, and of those that the list omits.
+    /// The problems of this shard's groups, including the groups that `groups` omits.
     pub consumer_faults: Vec<Fault>,
 }

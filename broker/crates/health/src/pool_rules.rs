@@ -14,7 +14,7 @@ use super::holds::Symptom;
 use super::report::Membership;
 use super::wording::listed;
 
-/// The time after a restart within which clients find their shards and the controller begins its moves.
+/// How long after a restart clients may take to find their shards, and the controller may take to begin its moves.
 const SETTLING: Nanos = Nanos::from_secs(30);
 
 pub fn apply(evaluation: &mut Evaluation<'_>) {
@@ -46,7 +46,8 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
     }
 }
 
-/// Empty lanes do not count, so the problem for a removed pool clears when its last topic is gone.
+/// Reports the lanes that a broker runs outside their pool. Empty lanes do not count, so the problem for a removed pool
+/// clears when the pool's last topic is gone.
 fn check_shards(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
     let state = evaluation.facts.view.state();
     let mut outside: BTreeMap<PoolName, Vec<LaneId>> = BTreeMap::new();
@@ -99,7 +100,8 @@ fn check_listed_lanes(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
     }
 }
 
-/// The controller moves such replicas automatically, so a problem here means that it cannot.
+/// Reports replicas that are on the wrong disk for their pool. The controller moves such replicas automatically, so a
+/// problem here means that the controller cannot move them.
 fn check_disks(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
     let with_disk: Vec<PoolName> = broker
         .options

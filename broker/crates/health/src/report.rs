@@ -33,7 +33,7 @@ pub struct BrokerReport {
     /// The sender's clock, ms since the Unix epoch.
     pub wall_ms: u64,
     pub membership: Membership,
-    /// Lanes that serve on the sender, as leader or as follower of a live leader.
+    /// The lanes that the sender serves, either as leader or as follower of a live leader.
     pub served: Vec<LaneId>,
     pub disks: Vec<Disk>,
     pub faults: Vec<Fault>,
@@ -45,7 +45,7 @@ pub struct BrokerReport {
     /// Topics with queues whose first partition the sender leads.
     pub queue_topics: Vec<TopicId>,
     pub activity: Activity,
-    /// `io_uring` or `threads`.
+    /// The sender's I/O backend: `io_uring` or `threads`.
     pub io_backend: Box<str>,
     /// The usage of each scarce resource, on the shard where it is scarcest.
     pub shortages: Vec<ResourceUse>,
@@ -53,11 +53,11 @@ pub struct BrokerReport {
     pub led_bytes: LedBytes,
     /// The followers of the sender's lanes that are far behind, or have not caught up since an absence.
     pub out_of_sync: Vec<(LaneId, BrokerId)>,
-    /// Only from the controller leader.
+    /// The self-healing status. Only the controller leader reports it.
     pub healing: Option<HealingStatus>,
-    /// The busiest first.
+    /// The sender's busiest lanes, busiest first.
     pub busy_lanes: Vec<BusyLane>,
-    /// `None` if the cluster has no bucket.
+    /// The sender's tiered storage activity. `None` if the cluster has no bucket.
     pub bucket: Option<BucketReport>,
 }
 
@@ -102,7 +102,7 @@ pub enum Fault {
     FirstCopy {
         lane: LaneId,
     },
-    /// A log has lost a file. `problem` is a sentence that begins with its path within the directory.
+    /// A log has lost a file. `problem` is a sentence that begins with the file's path within the directory.
     FileLost {
         lane: LaneId,
         directory: u16,
@@ -127,7 +127,7 @@ pub enum Fault {
         lane: LaneId,
         broker: BrokerId,
     },
-    /// If `broker` is the sender, its own disk is behind.
+    /// A follower is far behind its leader. If `broker` is the sender, it is the sender's own disk that is behind.
     FollowerBehind {
         lane: LaneId,
         broker: BrokerId,
@@ -185,20 +185,20 @@ pub enum Fault {
         index: u32,
         records: u64,
     },
-    /// A queue holds back jobs in this partition, because its state may not grow.
+    /// A queue is holding back jobs in this partition, because its state has no memory to grow.
     QueueOutOfMemory {
         name: Box<str>,
         topic: Box<str>,
         index: u32,
     },
-    /// Like the previous variant, but with the number of newest jobs that the queue has not read.
+    /// Like `QueueOutOfMemory`, but includes the number of newest jobs that the queue has not read.
     QueueHoldsBack {
         name: Box<str>,
         topic: Box<str>,
         index: u32,
         records: u64,
     },
-    /// The rejected jobs of a queue wait, because their dead letters cannot be written.
+    /// A queue's rejected jobs are stuck, because their dead letters cannot be written.
     DeadLettersStalled {
         name: Box<str>,
         topic: Box<str>,
@@ -228,8 +228,8 @@ pub enum Fault {
     KeysNotReloaded {
         problem: Box<str>,
     },
-    /// The audit log has just lost events. The numbers are totals since startup of the events that were dropped
-    /// entirely and of those that reached only the broker's log.
+    /// The audit log has just lost events. Both numbers are totals since startup: `dropped` counts the events that were
+    /// lost entirely, and `unstored` counts those that reached only the broker's log.
     AuditDropped {
         dropped: u64,
         unstored: u64,
@@ -277,7 +277,7 @@ impl BrokerReport {
     /// Truncates the lists to the lengths that [`Self::decode`] accepts.
     pub fn truncate(&mut self) {
         if self.faults.len() > FAULTS_MAX {
-            // Keeps failed and full logs, which sort first.
+            // Sort before truncating, so that faults about failed and full logs, which sort first, are kept.
             self.faults.sort_unstable();
             self.faults.truncate(FAULTS_MAX);
         }

@@ -38,7 +38,8 @@ pub struct Reporter {
     partition_sizes: PartitionSizes,
     /// The topics with queues whose first partition this broker leads. A report includes only the start of this list.
     pub queue_topics: Vec<TopicId>,
-    /// Computing these takes client requests, so the admin port's sampler supplies them.
+    /// The backlogs of groups and queues. The admin port's sampler supplies them, because computing them requires
+    /// client requests.
     pub backlogs: Backlogs,
     /// Time and totals of the previous report.
     previous: (Monotonic, Vec<Totals>),
@@ -54,7 +55,7 @@ impl Reporter {
         Self { reserve_bytes, ..Self::default() }
     }
 
-    /// `shards` must be in shard order. The first call needs inventories.
+    /// Builds this broker's report. `shards` must be in shard order, and must include inventories on the first call.
     pub fn report(&mut self, facts: &ClusterFacts, mut shards: Vec<Observation>) -> BrokerReport {
         let now = facts.now.monotonic;
         let led_bytes = self.partition_sizes.measure(facts, &shards);

@@ -1,4 +1,5 @@
-//! Builds the problem messages for resources that accounts share. Each names the largest holder and suggests a command.
+//! Builds the problem messages for resources that accounts share. Each message names the largest holder and suggests a
+//! command.
 
 use bytesize::ByteSize;
 use corelog_base::account::Use;

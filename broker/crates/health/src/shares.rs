@@ -10,14 +10,15 @@ use corelog_base::codec::{DecodeError, Reader, Writer, fields, values, variants}
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::ShardId;
 
-/// A shortage begins and ends at these levels. The hysteresis keeps it from flapping.
+/// A shortage begins when usage reaches this percentage, and ends at `END_PERCENT`. The hysteresis keeps the report
+/// from flapping.
 const BEGIN_PERCENT: u8 = 80;
 const END_PERCENT: u8 = 70;
 /// Requests and connections come in bursts, so they are judged over periods of this length.
 const PERIOD: Nanos = Nanos::from_secs(10);
-/// A shortage of borrowed memory also ends if the memory is turning over: within one period, the largest holder
-/// releases this many times the amount that it holds. The factor is above one because even a fetch that is only waiting
-/// is renewed periodically, which releases its memory.
+/// A shortage of borrowed memory also ends if the memory is being released and reused. That is the case if, within one
+/// period, the largest holder releases this many times the amount that it holds. The factor is above one because even a
+/// fetch that is only waiting is renewed periodically, which releases its memory.
 const END_TURNOVER: u64 = 3;
 
 /// One of the ledgers of a shard.
@@ -78,7 +79,7 @@ impl ResourceUse {
         Self { shard, resource, held, capacity, largest: Holder::largest_of(ledger), refusals }
     }
 
-    /// How close the resource is to the first rejection, from 0 to 100.
+    /// How close the resource is to rejecting its first request, from 0 to 100.
     pub fn fill_percent(&self) -> u8 {
         // Treat the ledger as full at seven eighths, because the last eighth is reserved for small accounts.
         let of_ledger = percent(self.held, self.capacity - self.capacity / 8);
@@ -142,7 +143,7 @@ pub(crate) struct Shortages {
 struct Period {
     began_at: Monotonic,
     at_start: ResourceUse,
-    /// The result of the previous period.
+    /// Whether the previous period found a shortage.
     is_short: bool,
 }
 
@@ -164,7 +165,7 @@ impl Shortages {
             return false;
         }
 
-        // Stored state does not go away by itself, so it is reported immediately.
+        // A shortage of stored state is reported immediately, because stored state does not go away by itself.
         let begin = |is_short| Period { began_at: now, at_start: used.clone(), is_short };
         let period =
             self.periods.entry(key).or_insert_with(|| begin(used.resource == Resource::Stored));

@@ -7,10 +7,10 @@ use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
 use corelog_protocol::ids::LaneId;
 
-/// The first release of librdkafka that accepts the leader epoch -1 after a real one.
+/// The first release of librdkafka that accepts the leader epoch -1 after a real epoch.
 const NO_EPOCH_FROM: (u32, u32) = (2, 8);
 
-/// Derived from the client software name and version in the connection's ApiVersions request (KIP-511).
+/// The client's library, derived from the software name and version in the connection's ApiVersions request (KIP-511).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum ClientFamily {
     /// The client sent no name. This covers kafka-go, kafkajs, and all clients older than Kafka 2.4.
@@ -19,9 +19,9 @@ pub enum ClientFamily {
     Java,
     /// librdkafka 2.8 or later, or one of its wrappers.
     Librdkafka,
-    /// An earlier release, or a wrapper that does not report the release.
+    /// A release of librdkafka before 2.8, or a wrapper that does not report the release.
     OldLibrdkafka,
-    /// For example franz-go and Sarama. Applications often replace these libraries' names with their own.
+    /// Any other library, such as franz-go or Sarama. Applications often replace these libraries' names with their own.
     Other,
 }
 
@@ -50,9 +50,9 @@ impl ClientFamily {
     /// The leader epoch that Metadata reports to this client for a lane's partitions.
     ///
     /// No client needs epochs, because a quorum confirms each response and a record that a consumer has seen is never
-    /// truncated. Epochs even harm Java and librdkafka. Both ignore a leader whose epoch has decreased, which can
-    /// happen when a topic is recreated. If the epoch has increased instead, they move the consumer to the end of the
-    /// new topic.
+    /// truncated. Epochs even harm Java and librdkafka. Both clients ignore a leader whose epoch has decreased, which
+    /// can happen when a topic is recreated. If the epoch has increased instead, they move the consumer to the end of
+    /// the new topic.
     pub(crate) fn leader_epoch(self, view: &View, lane: LaneId) -> i32 {
         match self {
             Self::Unnamed | Self::Java | Self::Librdkafka => NO_LEADER_EPOCH,

@@ -39,7 +39,7 @@ use crate::message::{
 use crate::translate::{EncodedTopics, TopicList};
 use crate::{ClientFamily, FetchSession, Identity, Settings, ShareSession, translate};
 
-/// Maximum number of in-flight calls in [`Broker::call_all`]. It is below the 84 deletions that a shard queues per
+/// Maximum number of in-flight calls in [`Broker::call_all`]. This is below a shard's limit of 84 queued deletions per
 /// account.
 pub(crate) const OPEN_CALLS_MAX: usize = 32;
 
@@ -50,7 +50,8 @@ const EXCHANGE_BYTES: usize = 2 << 10;
 /// short.
 const SMALL_REQUEST_BYTES: usize = 16 << 10;
 
-/// Translations hold some memory while they wait for more, so they could deadlock without this timeout.
+/// The longest time that a translation waits for memory. Translations hold some memory while they wait for more, so
+/// they could deadlock without this timeout.
 const ROOM_WAIT_MAX: Nanos = Nanos::from_secs(15);
 
 pub(crate) type Translating = Pin<Box<dyn Future<Output = Encoded>>>;
@@ -82,7 +83,7 @@ pub struct Exchange {
 pub enum Progress {
     /// The translation is waiting for the results of its calls, or until [`Exchange::wake_at`].
     Waiting,
-    /// The response's batches stay valid until [`Exchange::release`].
+    /// The response is ready. Its batches stay valid until [`Exchange::release`].
     Answered(Encoded),
     /// The connection must be closed without a response, for this reason.
     Disconnect(&'static str),
@@ -91,9 +92,9 @@ pub enum Progress {
 /// Expensive work that a translation waits for, until [`Exchange::resume`] is called.
 #[derive(Debug)]
 pub enum Need {
-    /// A turn in which no other translation does expensive work.
+    /// The translation needs a turn in which no other translation does expensive work.
     Turn,
-    /// This topic list, or an identical one that is already complete.
+    /// The translation needs this topic list, or an identical list that is already complete.
     TopicList(Box<TopicList>),
 }
 
@@ -111,7 +112,7 @@ struct Shared {
     mailbox: RefCell<Mailbox>,
 }
 
-/// The values that pass between the shard and the translation. Neither side borrows them across an `await`.
+/// The values that pass between the shard and the translation. Neither side borrows these values across an `await`.
 struct Mailbox {
     view: Arc<View>,
     now: Now,
@@ -127,7 +128,8 @@ struct Mailbox {
     /// Whether the latest poll stopped in [`Broker::reserve`].
     awaits_room: bool,
     need: Option<Need>,
-    /// Set once the need is met. Empty if the need was a turn.
+    /// The result of the work that the translation waited for, set once that work is done. Empty if the translation
+    /// only waited for a turn.
     resumed_with: Option<EncodedTopics>,
     disconnect_reason: Option<&'static str>,
     fetch_throttle_ms: i32,
@@ -301,7 +303,8 @@ impl Exchange {
     }
 
     /// Takes the work that the translation is waiting for. Must be called after each poll: a topic list holds a
-    /// reference to its exchange, so leaving the list here would create a reference cycle and leak both.
+    /// reference to its exchange, so leaving the list here would create a reference cycle and leak both the list and
+    /// the exchange.
     pub fn take_need(&mut self) -> Option<Need> {
         self.broker.mailbox().need.take()
     }

@@ -18,7 +18,7 @@ use crate::KafkaError;
 use crate::codec::Records;
 use crate::message::{FetchRequestPartition, FetchResponsePartition};
 
-/// Heap bytes per partition, including its slot in the due queue.
+/// Heap bytes per partition in a session, including the partition's slot in the due queue.
 const ENTRY_BYTES: usize = size_of::<Entry>() + size_of::<PartitionId>();
 
 /// After a watch is rejected, the session falls back to long polling for this long.
@@ -30,9 +30,9 @@ pub struct FetchSession(Rc<RefCell<Session>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Session {
-    /// `None` if the connection has no session.
+    /// The fields that the next request must carry. `None` if the connection has no session.
     expected: Option<NextRequest>,
-    /// Sorted by partition.
+    /// The session's entries, sorted by partition.
     entries: Vec<Entry>,
     /// The partitions in the `Due` state, in the order in which they get space in a response.
     due: VecDeque<PartitionId>,
@@ -71,7 +71,8 @@ struct Entry {
 enum State {
     Due,
     Watched,
-    /// Not in the session. Java's consumer removes a partition while it has unread records, and soon adds it again.
+    /// The client has removed the partition from the session. The entry is kept because the Java consumer removes a
+    /// partition while it has unread records for it, and soon adds the partition again.
     Forgotten,
 }
 
@@ -94,7 +95,7 @@ struct Bounds {
 }
 
 impl Bounds {
-    /// Used before the first response and after an error.
+    /// The bounds that are stored before the first response and after an error.
     const UNKNOWN: Self = Self { log_start: -1, stable_end: -1, high_watermark: -1 };
 }
 
@@ -114,7 +115,7 @@ impl FetchSession {
         self.borrow().held_bytes
     }
 
-    /// The result must not live across an `await`.
+    /// Borrows the session. The result must not be held across an `await`.
     pub(crate) fn borrow(&self) -> RefMut<'_, Session> {
         self.0.borrow_mut()
     }
@@ -213,8 +214,8 @@ impl Session {
         });
     }
 
-    /// Moves the partitions that the client has read to their last known end from the due queue to the `Watched` state.
-    /// Returns those that need a new watch.
+    /// Finds the partitions that the client has read to their last known end, and moves them from the due queue to the
+    /// `Watched` state. Returns the partitions that need a new watch.
     pub fn take_finished(&mut self) -> Vec<WatchedPartition> {
         let read_committed = self.expected.is_some_and(|expected| expected.read_committed);
         let mut finished = Vec::new();

@@ -27,7 +27,8 @@ pub fn cluster_name(cluster: ClusterId) -> String {
 /// Returns 12 bytes of the cluster id followed by the topic id. A later topic with the same name gets a different UUID.
 pub fn topic_uuid(cluster: ClusterId, topic: TopicId) -> Uuid {
     let bits = (cluster.0 & !u128::from(u32::MAX)) | u128::from(topic.0);
-    // Kafka reserves the ids 0 and 1, and avoids a dash as the first character. The top bits 01 rule out all three.
+    // Kafka reserves the ids 0 and 1, and avoids a dash as the first character. Setting the top two bits to 01 rules
+    // out all three cases.
     Uuid((bits & (u128::MAX >> 2) | 1 << 126).to_be_bytes())
 }
 

@@ -77,13 +77,13 @@ struct Member {
 
 #[derive(Debug)]
 struct UsedPartition {
-    /// Whether the last reply said that no record is available.
+    /// Whether the last reply for this partition said that no record is available.
     is_empty: bool,
     /// Numbers of the fetches whose records the client will never acknowledge. Kept until they have been reported to
     /// the leader.
     lost: Range<u64>,
-    /// The last epoch in which another broker may have led the partition, as seen at the previous fetch request. If it
-    /// changes, the leadership has moved away and back since.
+    /// The last epoch in which another broker may have led the partition, as seen at the previous fetch request. If
+    /// this epoch changes, the leadership has moved away and back since that request.
     led_elsewhere: Option<Epoch>,
 }
 
@@ -110,7 +110,8 @@ impl ShareSession {
         u64::from(partition.0) << 32 | u64::from(WATCH_MARK)
     }
 
-    /// Records that a call is going to `dispatch`. Returns false if it is a watch on a partition that already has one.
+    /// Records that a call is going to `dispatch`. Returns false if the call is a watch on a partition that is already
+    /// watched.
     pub(crate) fn admit_call(&self, number: u64) -> bool {
         watched_partition(number).is_none_or(|partition| self.lock().watched.insert(partition))
     }
@@ -173,8 +174,8 @@ impl Session {
         &mut self.wanted
     }
 
-    /// Adds these partitions to the session's used ones, and forgets deleted ones. Each partition comes with the last
-    /// epoch in which another broker may have led it.
+    /// Adds these partitions to the set that the session has used, and forgets deleted partitions. Each partition comes
+    /// with the last epoch in which another broker may have led it.
     pub fn use_partitions(
         &mut self,
         partitions: impl Iterator<Item = (PartitionId, Epoch)>,
@@ -203,7 +204,7 @@ impl Session {
         self.used.iter().filter(|(_, used)| !used.lost.is_empty()).map(|(partition, _)| *partition)
     }
 
-    /// The partitions that may have records. Which one comes first rotates.
+    /// The partitions that may have records. The starting partition rotates from one fetch to the next.
     pub fn fetchable(&self) -> impl Iterator<Item = PartitionId> {
         let turn = PartitionId(self.first_fetched.0 + 1);
         let all = self.used.range(turn..).chain(self.used.range(..turn));
@@ -263,7 +264,7 @@ impl Session {
 
         // Kafka clients do not retry acknowledgements that fail during an election. Report all earlier fetches as lost,
         // so that their records are released. This is not needed for a rejected fetch without acknowledgements, because
-        // the same broker may lead the next epoch, and `use_partitions` notices if another one does.
+        // the same broker may lead the next epoch, and `use_partitions` notices if another broker leads instead.
         let may_be_election = matches!(refusal.code, ErrorCode::NotLeader | ErrorCode::Recovering)
             || !refusal.code.is_definite();
         if may_be_election && !fetch.acks.is_empty() {

@@ -5,8 +5,8 @@
 //! | server | clients and browsers | the cluster's server name, the broker's hosts | 90 days | no |
 //! | key holder | other holders of the cluster key | the holder's role; for a broker, also the server name and its link name | always | yes |
 //!
-//! A key holder's certificate never expires, so that a wrong clock cannot stop replication. It exists only in the
-//! memory of a process that has the key anyway. Rotating the key revokes it.
+//! A key holder's certificate never expires, so that a wrong clock cannot stop replication. The certificate exists only
+//! in the memory of a process that has the key anyway. Rotating the key revokes the certificate.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -67,7 +67,8 @@ impl Authority {
         Ok(Self { root, issuer: Issuer::new(params, key) })
     }
 
-    /// Returns `None` if a part is damaged, or the parts do not belong together.
+    /// Parses a CA from its certificate and key. Returns `None` if either is damaged, or if they do not belong
+    /// together.
     pub(crate) fn from_pem(certificate: &str, key: &str) -> Option<Self> {
         let root = Root::from_pem(certificate)?;
         let key = KeyPair::from_pem(key).ok()?;
@@ -154,12 +155,13 @@ pub(crate) fn holder_named(name: &str) -> Option<KeyHolder> {
     }
 }
 
-/// The name is derived from the key, so that it stays the same after a load and changes with a rotation.
+/// Returns the parameters of a CA's certificate. The CA's name is derived from its key, so that the name stays the same
+/// when the key is loaded again and changes with a rotation.
 fn authority_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     let id: Vec<u8> = params.key_identifier(key).into_iter().take(8).collect();
     params.distinguished_name = common_name(&format!("Corelog authority {}", hex(&id)));
-    // No certificate that it issues can be a CA.
+    // No certificate issued by this CA can itself be a CA.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params

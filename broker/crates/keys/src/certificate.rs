@@ -30,7 +30,7 @@ pub enum IdentifyError {
 /// The validity period of a certificate that the operator must replace before it expires.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Expiry {
-    /// The setting that names its file, such as `tls.certificate`.
+    /// The setting that names the certificate's file, such as `tls.certificate`.
     pub setting: &'static str,
     /// Start of the validity period.
     pub not_before: SystemTime,
@@ -46,7 +46,8 @@ impl Parsed {
         Certificate::from_der(der).map(Self).map_err(|_| IdentifyError::Malformed)
     }
 
-    /// The subject's common name, if there is exactly one. With two, different programs would pick different ones.
+    /// The subject's common name, if there is exactly one. If there were two, different programs might pick different
+    /// names.
     pub(crate) fn common_name(&self) -> Option<String> {
         let subject = self.0.tbs_certificate().subject();
         let name = only(subject.iter().filter(|attribute| attribute.oid == COMMON_NAME))?;
@@ -103,7 +104,7 @@ pub(crate) fn pem_sections<T: PemObject>(
     content: &[u8],
     kind: &str,
 ) -> Result<Vec<T>, KeyError> {
-    // The parser's error quotes the file, which may hold a key.
+    // Discard the parser's error, because it quotes the file, which may hold a key.
     match T::pem_slice_iter(content).collect::<Result<Vec<T>, _>>() {
         Ok(sections) if !sections.is_empty() => Ok(sections),
         _ => Err(KeyError::content(

@@ -15,10 +15,10 @@ use crate::{KeyError, files, hex, key_file, random_bytes};
 /// The content of `cluster.key`. Every holder is fully trusted: it can act as any broker, and as the superuser.
 pub struct ClusterKey {
     pub(crate) server_name: String,
-    /// 32 bytes, unchanged by rotation.
+    /// The cluster secret. It has 32 bytes, and rotation does not change it.
     pub(crate) secret: SecretSlice<u8>,
     pub(crate) first_admin: AdminVerifiers,
-    /// Signs all certificates.
+    /// The CA that signs all certificates.
     pub(crate) authority: Authority,
     pub(crate) rotation: Rotation,
 }
@@ -28,7 +28,7 @@ pub(crate) enum Rotation {
     None,
     /// The new CA does not sign anything yet, because some brokers and clients may not know it.
     Next(Box<Authority>),
-    /// The old CA no longer signs anything, but some brokers may still present its certificates.
+    /// The old CA no longer signs anything, but some brokers may still present certificates that it issued.
     Previous(Root),
 }
 
@@ -100,7 +100,7 @@ impl ClusterKey {
         Self::parse(path, files::read(path)?.expose_secret())
     }
 
-    /// Parses the `content` of a file. `path` is for the error only.
+    /// Parses the `content` of a file. `path` is used only in error messages.
     ///
     /// # Errors
     /// If the content is not a cluster key.
@@ -139,7 +139,8 @@ impl ClusterKey {
         Secret::new(self.secret.expose_secret().try_into().expect("checked when the key is parsed"))
     }
 
-    /// Issues a certificate that proves that its `holder` has this key. It should never be written to a file.
+    /// Issues a certificate that proves that its `holder` has this key. The certificate should never be written to a
+    /// file.
     ///
     /// # Errors
     /// If the cryptographic library fails.

@@ -76,7 +76,8 @@ pub(crate) fn encode(key: &ClusterKey) -> SecretString {
     format!("{HEADING}{text}").into()
 }
 
-/// The error is a fixed string, because the parser's own error would quote a line of the secret.
+/// Parses the content of a key file. The error is a fixed string, because the parser's own error would quote a line of
+/// the secret.
 pub(crate) fn decode(content: &[u8]) -> Result<ClusterKey, &'static str> {
     let table: toml::Table = toml::from_slice(content).map_err(|_| "it is not valid TOML")?;
     match table.get("format").and_then(toml::Value::as_integer) {

@@ -63,7 +63,8 @@ pub type Download =
 
 pub(crate) struct KeySource {
     settings: TokenSettings,
-    /// `None` for keys from HTTPS. Locked during a reload, so verifications read `State::keys` instead.
+    /// The file that holds the keys, or `None` if they come from HTTPS. The mutex is held during a reload, so
+    /// verifications read `State::keys` instead.
     file: Option<Mutex<Watched<Arc<KeySet>>>>,
     state: Mutex<State>,
 }

@@ -65,7 +65,7 @@ pub struct TrustVersions {
     pub cluster_key: u64,
 }
 
-/// The keys and certificates of a running broker. All its threads share one.
+/// The keys and certificates of a running broker. All of the broker's threads share one keyring.
 pub struct Keyring {
     settings: KeyringSettings,
     files: Mutex<Files>,
@@ -373,7 +373,7 @@ fn parse_key(contents: &[Content]) -> Result<Arc<ClusterKey>, KeyError> {
     ClusterKey::parse(&contents[0].path, contents[0].bytes()).map(Arc::new)
 }
 
-/// `contents` holds the chain, followed by the private key.
+/// Parses the operator's server certificate. `contents` holds the chain, followed by the private key.
 fn parse_own_certificate(contents: &[Content]) -> Result<Arc<CertifiedKey>, KeyError> {
     let (chain_file, key_file) = (&contents[0], &contents[1]);
     let chain = pem_sections(&chain_file.path, chain_file.bytes(), "certificate")?;

@@ -1,4 +1,4 @@
-//! For tests: an operator's certificate authority, and an identity provider. Their methods panic instead of failing.
+//! A certificate authority and an identity provider for use in tests. Their methods panic instead of returning errors.
 
 use std::time::SystemTime;
 

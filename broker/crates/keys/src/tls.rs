@@ -158,8 +158,8 @@ struct ServerCertificates {
 
 impl ResolvesServerCert for ServerCertificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // No other CA certifies the cluster's server name, so profiles keep working when the operator supplies a
-        // certificate.
+        // Present the issued certificate to a client that asks for the cluster's server name, because no other CA
+        // certifies that name. This keeps profiles working when the operator supplies a certificate.
         let wants_issued = hello.server_name() == Some(self.server_name.as_str());
         let own = self.own.as_ref().filter(|_| !wants_issued);
         Some(Arc::clone(own.unwrap_or(&self.issued)))

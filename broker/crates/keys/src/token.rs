@@ -10,7 +10,8 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, P
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde::Deserialize;
 
-/// Maximum number of keys tried for one token. There can be several only if the token or a key has no id.
+/// Maximum number of keys tried for one token. There can be several candidate keys only if the token or a key has no
+/// id.
 const CANDIDATES_MAX: usize = 4;
 
 /// How far the issuer's clock may be ahead, in seconds. This does not extend a token's lifetime.
@@ -39,7 +40,7 @@ pub enum TokenError {
     Algorithm,
     #[error("`oauth.keys` has no key for the token's `kid` and algorithm")]
     UnknownKey,
-    /// The identity provider may have the key. The client should try again.
+    /// The token's key is not known yet, but the identity provider may have it. The client should try again.
     #[error("the token's key is not known yet: the keys are being fetched")]
     KeyPending,
     #[error("the token's signature is invalid")]
@@ -124,7 +125,7 @@ impl KeySet {
         // By default the library accepts a token without `iss` or `aud`.
         validation.set_required_spec_claims(&["iss", "aud", "sub", "exp"]);
         validation.set_audience(&[audience]);
-        // The library would read the clock itself.
+        // Disable the library's expiry check, because the library would read the clock itself.
         validation.validate_exp = false;
 
         let candidates = self.0.iter().filter(|key| {

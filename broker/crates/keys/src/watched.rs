@@ -1,7 +1,7 @@
 //! [`Watched`]: a value that is parsed from files and updated when they change.
 //!
 //! Changes are detected by comparing contents, not timestamps or inodes, because certificate renewal tools swap
-//! symbolic links and may preserve both.
+//! symbolic links and may preserve both the timestamp and the inode.
 
 use std::path::PathBuf;
 

@@ -138,7 +138,8 @@ pub struct Log {
 }
 
 impl Log {
-    /// `secret` is the source of the segment nonces. Outside of tests, it must come from the operating system.
+    /// Creates a log. `secret` is the source of the segment nonces, and outside of tests must come from the operating
+    /// system.
     pub fn new(config: LogConfig, random: Random, secret: Secret) -> Self {
         config.check();
         let producers = Producers::new(config.producers_max, config.producer_idle_ms_max);

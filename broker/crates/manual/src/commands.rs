@@ -48,7 +48,7 @@ fn full_name(command: &Command) -> &str {
     command.get_bin_name().unwrap_or(command.get_name())
 }
 
-/// A paragraph with an indented line is an example or a table, and keeps its layout.
+/// Renders a help text as Markdown. A paragraph with an indented line is an example or a table, and keeps its layout.
 fn paragraphs(help: &str) -> String {
     let paragraph = |text: &str| match text.lines().any(|line| line.starts_with(' ')) {
         true => format!("```text\n{text}\n```\n\n"),

@@ -76,7 +76,7 @@ fn completion(program: &Command, shell: Shell) -> String {
 }
 
 /// Rebuilds the program's command without its hidden subcommands. This is needed because clap_complete would offer
-/// them, and clap has no way to remove a subcommand. Only the top level has hidden ones.
+/// them, and clap has no way to remove a subcommand. Only the top level has hidden subcommands.
 fn without_hidden_commands(program: &Command) -> Command {
     Command::new("program")
         .version(env!("CARGO_PKG_VERSION"))

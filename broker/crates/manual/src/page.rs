@@ -61,7 +61,7 @@ impl Page {
         let summary = about.split(". ").next().unwrap_or_default();
         let mut roff = Roff::new();
         roff.control("TH", [&title, "1", &self.date, source, "Corelog Manual"]);
-        // No hyphenation and no justification: both garble options and paths.
+        // Turn off hyphenation and justification, because both garble options and paths.
         roff.control("nh", []).control("ad", ["l"]);
         roff.control("SH", ["NAME"]).text([roman(format!("{} - {summary}", self.name()))]);
         roff
@@ -102,8 +102,8 @@ fn add_section(roff: &mut Roff, paragraph: &str) {
     }
 }
 
-/// Restores the periods that clap drops from short help texts. Also uses clap's own usage line as the synopsis, since
-/// clap_mangen's lists every option but none of their values.
+/// Restores the periods that clap drops from short help texts. Also uses clap's own usage line as the synopsis, because
+/// the synopsis from clap_mangen lists every option but none of their values.
 fn with_whole_sentences(mut command: Command) -> Command {
     let usage = command.render_usage().to_string().replace("Usage:", "");
     let description = command.get_long_about().map_or_else(|| about(&command), ToString::to_string);

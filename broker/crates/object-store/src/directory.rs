@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// The folder of the first object in every bucket, see `remote-log/src/probe.rs`.
 const FIRST_FOLDER: &str = "probes";
-/// Restricts access, because the objects contain records and password verifiers.
+/// Permissions for the bucket's folders. Access is restricted because the objects contain records and password
+/// verifiers.
 const FOLDER_MODE: u32 = 0o700;
 /// A temporary file of this age cannot belong to an upload that is still running, even if the hosts' clocks differ.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
@@ -57,7 +58,7 @@ pub fn finish_deletions(folder: &Path) -> io::Result<()> {
             continue;
         }
 
-        // The file's writer, or another broker, may remove it at any time.
+        // The writer of the file, or another broker, may remove the file at any time.
         let age =
             entry.metadata().and_then(|file| file.modified()).ok().and_then(|at| at.elapsed().ok());
         if age.is_some_and(|age| age > ABANDONED_AFTER) {

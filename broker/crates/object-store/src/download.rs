@@ -1,4 +1,4 @@
-//! One GET over HTTPS, with the HTTP client that the stores use.
+//! Downloads a URL with a single GET request over HTTPS, using the same HTTP client as the stores.
 
 use std::error::Error;
 use std::time::Duration;
@@ -23,12 +23,13 @@ pub fn download(
     let run = move || -> io::Result<Vec<u8>> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let body = runtime.block_on(get(url, tls, time_max, bytes_max));
-        // Dropping the runtime would wait for a hung DNS lookup.
+        // Shut the runtime down in the background, because dropping it would wait for a hung DNS lookup.
         runtime.shutdown_background();
         body
     };
 
-    // A program may start its embedded broker inside its own runtime, where `block_on` panics.
+    // Run on a separate thread, because a program may start its embedded broker inside its own async runtime, where
+    // `block_on` panics.
     thread::scope(|scope| {
         let running =
             thread::Builder::new().name("corelog-https".into()).spawn_scoped(scope, run)?;
@@ -71,7 +72,7 @@ async fn get(
 
 fn proxy_of_environment() -> Option<Proxy> {
     for address in PROXY_VARIABLES.into_iter().filter_map(|name| env::var(name).ok()) {
-        // The client is built without SOCKS, and connects directly instead.
+        // The HTTP client is built without SOCKS support, so ignore a SOCKS proxy and connect directly.
         if address.starts_with("socks") && address.contains("://") {
             return None;
         }

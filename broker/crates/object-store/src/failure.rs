@@ -77,7 +77,7 @@ mod tests {
 
     use super::*;
 
-    /// The error from reading from a server that sends this response.
+    /// Returns the error that a read gets from a server that sends this response.
     fn error_after(status: &'static str, body: &'static str) -> BucketError {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());

@@ -13,7 +13,7 @@ pub struct Location {
     pub(crate) prefix: Prefix,
 }
 
-/// The cloud variants hold the name of the bucket or container.
+/// The service that stores the objects. The cloud variants hold the name of the bucket or container.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Service {
     S3(String),
@@ -22,7 +22,7 @@ pub(crate) enum Service {
     Directory(PathBuf),
 }
 
-/// No error message repeats the URL, because it may contain a secret.
+/// Why a bucket URL was rejected. No error message repeats the URL, because it may contain a secret.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LocationError {
     #[error(
@@ -44,7 +44,8 @@ impl Location {
     /// # Errors
     /// If the text is not a bucket URL, or contains anything besides the location.
     pub fn parse(text: &str) -> Result<Self, LocationError> {
-        // The parser would read `file:archive` as `/archive`, and a secret that contains a slash as a path.
+        // Check the raw text before parsing it. The URL parser would read `file:archive` as `/archive`, and would
+        // mistake a secret that contains a slash for a path.
         let is_directory = text.starts_with("file:///");
         if text.contains(['?', '#']) || !is_directory && text.contains('@') {
             return Err(LocationError::HasSettings);
@@ -71,11 +72,12 @@ impl Location {
         Ok(Self { service: service.ok_or(LocationError::Malformed)?, prefix })
     }
 
-    /// Follows symbolic links, so it may block.
+    /// Checks that a directory bucket does not overlap any data directory. This follows symbolic links, so it may
+    /// block.
     ///
     /// # Errors
-    /// If the bucket is a directory that contains, or is inside, one of these directories. Each would delete the
-    /// other's files.
+    /// If the bucket is a directory that contains, or is inside, one of these directories. The bucket and the data
+    /// directory would then delete each other's files.
     pub fn check_apart_from(&self, data_directories: &[PathBuf]) -> Result<(), LocationError> {
         let Service::Directory(root) = &self.service else { return Ok(()) };
         let root = resolve(root);

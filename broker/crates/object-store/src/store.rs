@@ -37,7 +37,8 @@ const RETRIES: RetryConfig = RetryConfig {
     retry_timeout: Duration::from_secs(READ_SECONDS_MAX / 3),
 };
 
-/// By default the library keeps an idle connection and its buffers for 90 s, but S3 closes it after about 20 s anyway.
+/// How long an idle connection is kept. By default the library keeps an idle connection and its buffers for 90 s, but
+/// S3 closes the connection after about 20 s anyway.
 const IDLE_TIMEOUT: &str = "15s";
 
 /// The bucket at one URL.
@@ -48,8 +49,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Blocks, because it reads the environment and the system's certificates, but sends no request. The error is a
-    /// message for the `cause` of a [`BucketError`].
+    /// Opens the store at `url`. This sends no request, but it blocks because it reads the environment and the system's
+    /// certificates. The error is a message for the `cause` of a [`BucketError`].
     pub fn open(url: &str, data_directories: &[PathBuf]) -> Result<Self, Box<str>> {
         let location = Location::parse(url).map_err(|error| error.to_string())?;
         location.check_apart_from(data_directories).map_err(|error| error.to_string())?;

@@ -23,11 +23,13 @@ const BLOCKING_THREADS_MAX: usize = 32;
 
 const THREAD_NAME: &str = "corelog-object-store";
 
-/// Starts its thread on the first request, and stops it on drop. Requests still in flight then get no result.
+/// Executes bucket requests on its own thread. The thread starts with the first request and stops when the worker is
+/// dropped. Requests that are still in flight at that point get no result.
 pub struct Worker {
     data_directories: Arc<[PathBuf]>,
     on_start: Arc<dyn Fn() + Send + Sync>,
-    /// `None` until the thread starts. Unbounded, because callers limit the number and size of their requests.
+    /// The channel to the worker's thread, or `None` until the thread starts. The channel is unbounded, because callers
+    /// limit the number and size of their requests.
     queue: Mutex<Option<UnboundedSender<Submitted>>>,
 }
 
@@ -48,8 +50,8 @@ struct Shared {
 }
 
 impl Worker {
-    /// Requests fail if the bucket is a directory that overlaps one of `data_directories`. `on_start` runs first on the
-    /// new thread.
+    /// Creates a worker. Requests fail if the bucket is a directory that overlaps one of `data_directories`. `on_start`
+    /// runs first on the new thread.
     pub fn new(
         data_directories: Vec<PathBuf>,
         on_start: impl Fn() + Send + Sync + 'static,
@@ -61,7 +63,8 @@ impl Worker {
         }
     }
 
-    /// Never waits for the bucket. `on_done` is called once, usually on the worker's thread.
+    /// Submits a request without waiting for the bucket. `on_done` is called once with the result, usually on the
+    /// worker's thread.
     pub fn submit(
         &self,
         url: Arc<str>,
@@ -125,7 +128,8 @@ impl Worker {
         std::thread::Builder::new().name(THREAD_NAME.into()).spawn(move || {
             on_start();
             runtime.block_on(Arc::new(shared).serve(receiver));
-            // A hung file system would block a normal shutdown forever.
+            // Shut the runtime down in the background, because a hung file system would block a normal shutdown
+            // forever.
             runtime.shutdown_background();
         })?;
         Ok(sender)
@@ -149,7 +153,7 @@ impl Shared {
         }
     }
 
-    /// The timeout includes the time spent waiting for a free slot.
+    /// Executes one request with a timeout. The timeout includes the time spent waiting for the concurrency limit.
     async fn execute(&self, url: Arc<str>, request: BucketRequest) -> BucketResult {
         let (turns, seconds) = match request {
             BucketRequest::Get { .. } => (&self.reads, READ_SECONDS_MAX),

@@ -1,7 +1,7 @@
 //! [`Bucket`] turns async calls into requests for the driver, and their results into return values.
 //!
 //! Reads of the same object that are waiting at the same time and are close together are merged into one request. Only
-//! a few requests are in flight, so the more reads there are, the more of them get merged. A consumer of all partitions
+//! a few requests are in flight, so the more reads there are, the more reads get merged. A consumer of all partitions
 //! in a lane therefore causes few requests, without any planning by the caller.
 
 use std::cell::RefCell;
@@ -96,7 +96,8 @@ enum Awaited {
 }
 
 impl Bucket {
-    /// A bucket without a URL. `read_bytes_max` bounds the memory of the records that are read for consumers.
+    /// Creates a bucket handle without a URL. `read_bytes_max` limits the memory for the records that are read for
+    /// consumers.
     pub fn new(read_bytes_max: usize) -> Self {
         Self {
             url: "".into(),
@@ -107,7 +108,7 @@ impl Bucket {
         }
     }
 
-    /// A clone whose requests go to this URL.
+    /// Returns a clone whose requests go to this URL.
     pub fn at(&self, url: &str) -> Self {
         Self { url: url.into(), ..self.clone() }
     }
@@ -291,7 +292,7 @@ impl Bucket {
         requests
     }
 
-    /// Called with the result of a request. The jobs see it at their next poll.
+    /// Called with the result of a request. The waiting jobs see the result when they are next polled.
     pub fn on_done(&self, op: OpId, result: BucketResult) {
         let calls = &mut *self.calls.borrow_mut();
         match &result {
@@ -454,7 +455,7 @@ mod tests {
         assert_eq!(requests.len(), IN_FLIGHT_MAX);
         assert!(!bucket.has_requests());
 
-        // The last reader gives up.
+        // Cancel the last read by dropping its job.
         jobs.pop();
         bucket.on_done(requests[0].op, Ok(BucketDone::Read(Bytes::from_static(b"a"))));
         assert!(bucket.has_requests());

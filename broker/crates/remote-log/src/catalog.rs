@@ -34,7 +34,7 @@ const PACKS_MAX: usize = 64;
 pub struct CatalogRef {
     pub object: ObjectRef,
     pub table_bytes: u32,
-    /// Size of all its packs.
+    /// Total size of the catalog's packs, in bytes.
     pub pack_bytes: u64,
     /// Whether the catalog accepts no more packs.
     pub is_full: bool,
@@ -43,7 +43,7 @@ pub struct CatalogRef {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Table {
     pub packs: Vec<PackRef>,
-    /// Sorted by partition.
+    /// One part for each partition, sorted by partition.
     pub parts: Vec<Part>,
 }
 
@@ -67,7 +67,7 @@ pub struct Part {
 /// The batches of one partition in a catalog.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Page {
-    /// In offset order. Offsets between two extents were compacted away or are lost.
+    /// The partition's extents, in offset order. Any offsets between two extents were compacted away or are lost.
     pub extents: Vec<Extent>,
     /// The aborted transactions that may have batches in these extents. Includes only those whose abort marker has been
     /// uploaded.
@@ -125,7 +125,7 @@ impl Table {
         self.parts.get(at)
     }
 
-    /// All batches in the catalog are within this range.
+    /// Returns the LSN range that contains all batches in the catalog.
     pub(crate) fn lsns(&self) -> Range<Lsn> {
         let first = self.packs.iter().map(|pack| pack.first_lsn).min();
         let end = self.packs.iter().map(|pack| pack.end_lsn).max();
@@ -269,7 +269,8 @@ impl Catalog {
         extents >= EXTENTS_MAX || self.packs.len() >= PACKS_MAX
     }
 
-    /// Adds a pack. Its batches must follow the ones that their partitions already have here.
+    /// Adds a pack. The pack's batches must come after the batches that this catalog already has for the same
+    /// partitions.
     pub(crate) fn add(&mut self, stored: StoredPack) {
         assert!(self.packs.len() < PACKS_MAX);
         let pack = self.packs.len() as u16;
@@ -289,7 +290,8 @@ impl Catalog {
         }
     }
 
-    /// Adds the partition's aborted ranges that overlap its batches here. Returns whether any was new.
+    /// Adds those of the partition's aborted ranges that overlap its batches in this catalog. Returns whether any range
+    /// was new.
     pub(crate) fn add_aborted(&mut self, partition: PartitionId, ranges: &[AbortedRange]) -> bool {
         let Some((_, page)) = self.parts.get_mut(&partition) else { return false };
         let known_count = page.aborted.len();

@@ -20,7 +20,7 @@ const CLAIM_TAG: u8 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Claim {
-    /// Counts from 1.
+    /// The claim's generation, counting from 1.
     pub generation: u64,
     pub owner: ClusterId,
     /// A random id that the first claim chooses, and that all later claims keep. Every later owner descends from the
@@ -126,7 +126,7 @@ pub async fn read(bucket: &Bucket, generation: u64) -> Result<Claim, BucketError
     Claim::decode(generation, &bytes).map_err(|_| BucketError::damaged(&name))
 }
 
-/// The generation of the newest claim. 0 if the bucket was never used.
+/// The generation of the newest claim, or 0 if the bucket was never used.
 ///
 /// # Errors
 /// If a bucket request fails.
@@ -135,7 +135,7 @@ pub async fn newest_generation(bucket: &Bucket) -> Result<u64, BucketError> {
     Ok(listed.iter().filter_map(|object| object.name.parse().ok()).max().unwrap_or(0))
 }
 
-/// `None` if the claim is missing or damaged.
+/// Returns the claim with this generation, or `None` if the claim is missing or damaged.
 ///
 /// # Errors
 /// If a bucket request fails.

@@ -36,12 +36,12 @@ pub enum CutStep {
     Store,
 }
 
-/// Says which attempt and which lane a message is about.
+/// Identifies the attempt and the lane that a message is about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CutAddress {
     /// The broker that takes the restore point and receives the replies.
     pub controller: BrokerId,
-    /// Random.
+    /// A random number that identifies the attempt.
     pub attempt: u64,
     pub generation: u64,
     pub lane: LaneId,
@@ -49,14 +49,15 @@ pub struct CutAddress {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CutMessage {
-    /// A lane that has not finished the step does not reply, and is asked again.
+    /// Asks the lane to run this step. A lane that has not finished the step does not reply, and is asked again.
     Do(CutStep),
     /// The reply to every step but the last.
     Done(CutStep),
     Stored(LanePoint),
     /// The attempt has failed in this lane.
     Void,
-    /// Not part of a cut. The attempt number only matches this request with its reply.
+    /// Asks the lane for its current root. This request is not part of a cut, so the attempt number serves only to
+    /// match it with its reply.
     AskRoot,
     Root(RootReport),
 }
@@ -64,7 +65,7 @@ pub enum CutMessage {
 /// A lane leader's reply to [`CutMessage::AskRoot`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RootReport {
-    /// `None` until the first upload.
+    /// The lane's folder and its current root. `None` until the first upload.
     pub root: Option<(LaneFolder, ObjectRef)>,
     pub alarm: Option<Alarm>,
     /// The last repair round that this leader has completed, or 0 if none.

@@ -20,7 +20,7 @@ pub(crate) struct Listing(BTreeMap<(ObjectId, ObjectKind), u64>);
 #[derive(Clone, Copy, Debug)]
 pub struct IntactEntry<'a> {
     pub header: EntryHeader,
-    /// The whole entry. `position` is where it starts in the pack.
+    /// The whole entry. `position` is the entry's start in the pack.
     pub bytes: &'a [u8],
     pub position: u32,
 }
@@ -37,7 +37,7 @@ impl Listing {
         self.0.get(&(object.id, kind)) == Some(&object.bytes.into())
     }
 
-    /// All objects, the oldest first.
+    /// Returns all objects, oldest first.
     pub fn objects(&self) -> impl DoubleEndedIterator<Item = (ObjectId, ObjectKind)> {
         self.0.keys().copied()
     }

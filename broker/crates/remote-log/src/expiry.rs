@@ -9,7 +9,8 @@ use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use crate::catalog::Part;
 use crate::{Index, try_join_all};
 
-/// How many partitions are searched concurrently. Their pages are adjacent, so they share requests.
+/// Number of partitions that are searched concurrently. Their catalog pages are adjacent, so the searches share bucket
+/// requests.
 const PARTITIONS_AT_ONCE: usize = 256;
 
 /// A partition with a retention limit.

@@ -13,7 +13,7 @@ impl<T> Job<T> {
         Self(Box::pin(future))
     }
 
-    /// Drives the job. Must not be called again after it has returned the result.
+    /// Drives the job. Must not be called again once the job has returned its result.
     pub fn poll(&mut self) -> Option<T> {
         match self.0.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(result) => Some(result),

@@ -22,7 +22,7 @@ pub struct SkippedNumbers(pub Vec<(u64, u64)>);
 #[derive(Clone, Debug)]
 pub struct Lineage {
     pub folder: LaneFolder,
-    /// Number of that root.
+    /// Number of the root whose lineage this is.
     pub number: u64,
     pub skipped: SkippedNumbers,
 }

@@ -23,7 +23,8 @@ pub struct LaneFolder {
 pub struct ObjectId {
     /// Number of the root for which the object was written.
     pub number: u64,
-    /// Random. Distinguishes the objects within one upload, and a failed upload's objects from those of its retry.
+    /// A random number that distinguishes the objects within one upload, and a failed upload's objects from those of
+    /// its retry.
     pub nonce: u64,
 }
 

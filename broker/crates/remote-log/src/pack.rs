@@ -14,8 +14,8 @@ use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
 use crate::{Bucket, IntactEntry, LaneFolder, ObjectId, ObjectKind, ObjectRef};
 
-/// No more batches are added to an extent beyond this size. A reader may have to skip this many bytes to reach its
-/// offset.
+/// Maximum size of an extent, beyond which no more batches are added to it. A reader may have to skip this many bytes
+/// to reach its offset.
 const EXTENT_BYTES: usize = 128 << 10;
 /// An extent spans at most this many ms of append time, since its batches expire together.
 const EXTENT_MS: u64 = 60_000;
@@ -101,7 +101,7 @@ impl Extent {
         }
     }
 
-    /// Merges another extent of the same pack into this one, if it follows directly and fits.
+    /// Merges `next`, another extent of the same pack, into this extent if `next` follows directly and fits.
     pub(crate) fn join(&mut self, next: &Self) -> bool {
         let fits = self.next == next.first
             && self.position + self.bytes == next.position
@@ -117,8 +117,8 @@ impl Extent {
 }
 
 impl PackRef {
-    /// A reference to a pack that does not exist. If a repair cannot find the pack for some offsets, it lists them
-    /// under such a placeholder.
+    /// Returns a reference to a pack that does not exist. If a repair cannot find the pack for some offsets, it lists
+    /// those offsets under this placeholder.
     pub(crate) fn placeholder(id: ObjectId, end_lsn: Lsn) -> Self {
         Self { object: ObjectRef { id, bytes: PLACEHOLDER_BYTES }, first_lsn: Lsn(0), end_lsn }
     }
@@ -248,7 +248,7 @@ pub struct PackBuilder {
     extents: BTreeMap<PartitionId, Vec<OpenExtent>>,
     extent_count: usize,
     bytes: usize,
-    /// `None` while the pack is empty.
+    /// The LSN range of the batches. `None` while the pack is empty.
     lsns: Option<Range<Lsn>>,
 }
 

@@ -16,7 +16,7 @@ use crate::{Bucket, LaneFolder, ObjectRef};
 const FOLDER: &str = "points";
 const POINT_TAG: u8 = 5;
 
-/// Within a generation, a restore point with a higher number has later roots.
+/// Identifies a restore point. Within a generation, a restore point with a higher number has later roots.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct PointId {
     pub generation: u64,
@@ -28,7 +28,7 @@ pub struct RestorePoint {
     pub id: PointId,
     /// When the cut began. The restore point contains everything acknowledged as durable before then.
     pub time: Wall,
-    /// In lane order.
+    /// One entry per lane, in lane order.
     pub lanes: Vec<LanePoint>,
     /// A metadata snapshot taken after the cut.
     pub metadata: Bytes,
@@ -68,7 +68,7 @@ impl PointId {
     }
 }
 
-/// For operators: `GENERATION-NUMBER`.
+/// Formats the id for operators, as `GENERATION-NUMBER`.
 impl fmt::Display for PointId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.generation, self.number)

@@ -80,8 +80,8 @@ pub async fn check_access(
         return Ok(());
     }
 
-    // The object may exist from an earlier check. That still proves write access, because an object store checks the
-    // permission before it checks whether the object exists.
+    // The test object may exist from an earlier check. An "already exists" error still proves write access, because an
+    // object store checks the permission before it checks whether the object exists.
     match bucket.create("probes/access", Bytes::from_static(b"access")).await {
         Err(error) if error.kind != BucketErrorKind::Exists => Err(error),
         _ => Ok(()),

@@ -2,8 +2,8 @@
 //!
 //! A catalog without live records is removed from the root, and one that is at most half live is rewritten with new
 //! packs. The remote log therefore takes at most about twice the size of its live data. All of a partition's bytes in a
-//! catalog count as live until its last record there is dead. So if all partitions have the same retention, a catalog
-//! goes from live to dead at once, and is removed without any copying.
+//! catalog count as live until the partition's last record in that catalog is dead. So if all partitions have the same
+//! retention, a catalog goes from live to dead at once, and is removed without any copying.
 
 use std::ops::Range;
 
@@ -64,8 +64,8 @@ pub async fn repack(
             continue;
         }
 
-        // If the catalog has a lost pack, its sizes cannot show whether the remains of that pack hold deleted data. So
-        // an erasure always rewrites such a catalog.
+        // If one of the catalog's packs is lost, the recorded sizes cannot show whether the remains of that pack hold
+        // deleted data. So an erasure always rewrites a catalog with a lost pack.
         let has_lost_pack = table.packs.iter().any(|pack| bucket.is_given_up(pack.object));
         let is_erased =
             is_erasure && (has_lost_pack || may_have_deleted_bytes(&catalog, &table, starts));

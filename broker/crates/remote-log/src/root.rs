@@ -14,7 +14,7 @@ const ROOT_TAG: u8 = 3;
 ///
 /// A lane runs one upload at a time, and each root builds on the previous one. So if a root does not reference an older
 /// object, no later root will either, and the sweep relies on this to delete the object. The exception is a repair,
-/// which may reference such objects again. No sweep runs until a restore point includes the repaired root.
+/// which may reference dropped objects again. No sweep runs until a restore point includes the repaired root.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Root {
     pub remote_log: Vec<CatalogRef>,
@@ -27,8 +27,8 @@ pub struct Root {
     pub open: Option<Vec<(PartitionId, Offset)>>,
     /// Nonces of the packs in the remote log that the last repair could not recover.
     pub unreadable: Vec<u64>,
-    /// Catalogs that a repair removed from the other lists. Until the backup renewal is complete, they may hold the
-    /// last copy of a batch that is corrupt on disk.
+    /// Catalogs that a repair removed from the other lists. Until the backup renewal is complete, these catalogs may
+    /// hold the last copy of a batch that is corrupt on disk.
     pub spare: Vec<CatalogRef>,
     /// Earlier roots that a repair had to replace because the root or some of its catalogs were lost. They are
     /// remembered in case the lost objects are put back, since a later repair can then fill the placeholders from them.

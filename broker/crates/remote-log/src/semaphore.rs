@@ -56,8 +56,8 @@ impl Semaphore {
     pub async fn acquire(self: Rc<Self>, amount: usize) -> Permit {
         let ticket = Rc::new(());
         self.waiting.borrow_mut().push_back(Rc::downgrade(&ticket));
-        // Have the permit holders polled again, because a holder may release its permit once it sees that a job is
-        // waiting.
+        // Request another poll of the permit holders, because a holder may release its permit once it sees that a job
+        // is waiting.
         self.has_changed.set(true);
 
         poll_fn(|_| {

@@ -207,7 +207,7 @@ impl Upload {
     }
 }
 
-/// Returns whether the catalog has changed.
+/// Adds the aborted ranges to the catalog. Returns whether the catalog has changed.
 fn add_aborted(catalog: &mut Catalog, aborted: &AbortedRanges) -> bool {
     let mut has_changed = false;
     for (partition, ranges) in aborted {

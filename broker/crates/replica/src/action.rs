@@ -11,7 +11,7 @@ use super::vote::Vote;
 /// An action that a replica asks its shard to perform. Actions are executed in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Action {
-    /// Write the vote to disk, then call [`super::Replica::on_stored`]. Only one is in flight at a time.
+    /// Write the vote to disk, then call [`super::Replica::on_stored`]. Only one vote write is in flight at a time.
     StoreVote(Vote),
     /// Let the recovered log continue at its end, then call `on_log_open`.
     ResumeLog(Resume),

@@ -1,8 +1,8 @@
 //! Pauses appends at the end of a replica reassignment, so that the new replicas can receive the last entries.
 //!
-//! A pause ends after `APPENDS_PAUSED_NS_MAX`, whether or not that was enough. The next one begins no earlier than
-//! `APPENDS_PAUSE_RETRY_NS` after the previous one started, so producers are blocked for only a small fraction of the
-//! time.
+//! A pause ends after `APPENDS_PAUSED_NS_MAX`, whether or not the new replicas have caught up. The next pause begins no
+//! earlier than `APPENDS_PAUSE_RETRY_NS` after the previous one started, so producers are blocked for only a small
+//! fraction of the time.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{APPENDS_PAUSE_RETRY_NS, APPENDS_PAUSED_NS_MAX};

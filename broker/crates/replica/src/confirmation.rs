@@ -28,7 +28,8 @@ pub(crate) struct Confirmation {
 
 #[derive(Debug)]
 struct OpenRound {
-    /// The commit index when the round began. Readers see only entries that the leader has fsynced too.
+    /// The commit index when the round began. The round completes only once the leader has fsynced up to this index,
+    /// because readers see only entries that the leader has fsynced.
     committed: Lsn,
     answered_by: Vec<BrokerId>,
 }

@@ -1,7 +1,7 @@
 //! Detects when a leader's disk makes no progress while a follower's disk does.
 //!
-//! Such a leader still receives every acknowledgment, but cannot serve the new entries, because it must fsync them
-//! itself first. Time is counted in ticks, so that a process that was paused does not blame its disk.
+//! A leader with a stalled disk still receives every acknowledgment, but cannot serve the new entries, because it must
+//! fsync them itself first. Time is counted in ticks, so that a process that was paused does not blame its disk.
 
 use corelog_base::io::disk::OpId;
 use corelog_base::limits::DISK_STALL_TICKS;

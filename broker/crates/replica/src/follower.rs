@@ -17,19 +17,20 @@ pub struct Follower {
     pub epoch: Epoch,
     /// Durable LSN that was last acknowledged to the leader.
     pub acked: Lsn,
-    /// The LSN from which this follower last asked the leader to send entries. It prevents duplicate requests, and is
+    /// The LSN from which this follower last asked the leader to send entries. Kept to prevent duplicate requests, and
     /// cleared when the requested entries arrive.
     pub requested_from: Option<Lsn>,
     /// Highest commit index that the leader has sent. May be beyond the end of this log.
     pub committed: Lsn,
-    /// End of the entries in memory that was last acknowledged to the leader.
+    /// End of the entries in memory, as last acknowledged to the leader.
     pub acked_received: Lsn,
     /// Whether the leader wants acknowledgments for entries that are in memory but not fsynced yet, for the
     /// `quorum_memory` durability level.
     pub wants_memory_acks: bool,
     /// State of this disk in the last message to the leader.
     pub reported_disk: DiskState,
-    /// A commit index from the leader, and when it arrived. Not all entries below it are readable here yet.
+    /// A commit index from the leader and its arrival time, kept while some entries below that index are not yet
+    /// readable here.
     awaited_commit: Option<(Lsn, Monotonic)>,
     /// Arrival time of the last commit index whose entries are all readable here. Reads are at least that fresh.
     fresh_as_of: Option<Monotonic>,
@@ -59,8 +60,9 @@ impl Follower {
         }
     }
 
-    /// Called when a gap entry arrives. The cleaner removed the gap's entries because of other entries, which are below
-    /// the leader's commit index. This follower therefore serves no reads until it has caught up to that index.
+    /// Called when a gap entry arrives. The cleaner removed the gap's entries because other entries made them obsolete,
+    /// and this follower may not have those other entries yet. They are below the leader's commit index, so this
+    /// follower serves no reads until it has caught up to that index.
     pub fn on_gap(&mut self, now: Monotonic) {
         self.fresh_as_of = None;
         self.awaited_commit = None;

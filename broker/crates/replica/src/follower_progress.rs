@@ -45,7 +45,8 @@ pub struct Progress {
     /// When the leader last announced itself to this follower, or when the follower confirmed its position with a full
     /// disk. The next announcement is due one retry interval after this time, or immediately if this is `None`.
     announced_at: Option<Monotonic>,
-    /// Since when the follower has kept up, meaning that at each tick it had all entries from the previous tick.
+    /// The time since which the follower has kept up, meaning that at each tick it had all entries from the previous
+    /// tick.
     pub caught_up_since: Option<Monotonic>,
     /// Whether, at the last tick, the follower had fsynced all entries from the previous tick.
     pub is_durably_caught_up: bool,
@@ -63,7 +64,8 @@ enum ProgressState {
     NeedsSnapshot,
 }
 
-/// Fields of an `Append` message that are sent again when they change, even without entries.
+/// Fields of the last `Append` message to a follower. When they change, the leader sends another message, even if it
+/// has no entries to send.
 #[derive(Clone, Copy, Debug)]
 pub struct LastAppend {
     pub committed: Lsn,
@@ -193,7 +195,7 @@ impl Progress {
     /// Returns whether the leader has to announce itself to this follower now, and if so, records the announcement.
     ///
     /// Announcements are repeated while the follower is being probed. They also serve to poll a follower whose disk was
-    /// full at last contact. That is necessary only while no entries are in flight, because otherwise the
+    /// full at last contact. Polling is necessary only while no entries are in flight, because otherwise the
     /// acknowledgment reports the state of the disk.
     pub fn take_announcement(&mut self, now: Monotonic) -> bool {
         let retry = match self.state {
@@ -209,7 +211,7 @@ impl Progress {
     }
 
     /// The purpose of a completed disk read for this follower that starts at `first`. Returns `None` if the follower no
-    /// longer needs it.
+    /// longer needs the read.
     pub fn expected_read(&self, first: Lsn) -> Option<ExpectedRead> {
         match self.state {
             ProgressState::Probing => None,

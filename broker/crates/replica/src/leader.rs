@@ -130,7 +130,7 @@ impl Leader {
         std::mem::replace(&mut self.service, Service::SteppedDown) == Service::Serving
     }
 
-    /// Replaces the learners, which receive all entries but do not count towards a quorum. None are left after a
+    /// Replaces the learners, which receive all entries but do not count towards a quorum. There are no learners once a
     /// reassignment has ended.
     pub fn set_learners(&mut self, learners: &[BrokerId], now: Monotonic) {
         self.followers
@@ -181,8 +181,8 @@ impl Leader {
         let in_memory = self.quorum_lsn(end, |follower| follower.received.max(follower.durable));
         self.quorum_memory_end = self.quorum_memory_end.max(in_memory);
 
-        // An entry from an earlier epoch may still be replaced, even if a quorum has it, so it is committed only
-        // together with this leader's epoch start.
+        // An entry from an earlier epoch may still be replaced, even if a quorum has it. So such entries are committed
+        // only together with this leader's epoch start.
         let flushed = self.quorum_lsn(durable, |follower| follower.durable);
         let has_own_entry = flushed > epoch_start;
         if !has_own_entry || flushed <= self.committed {

@@ -103,12 +103,12 @@ pub struct Meter {
     started_at: Monotonic,
     updated_at: Monotonic,
     total: Traffic,
-    /// In units of 1/1024.
+    /// The smoothed rates, in units of 1/1024.
     means: [u128; 4],
 }
 
 impl Meter {
-    /// `total` is the traffic so far, which does not count towards the rates.
+    /// Starts measuring. `total` is the traffic so far, which does not count towards the rates.
     pub fn new(total: Traffic, now: Monotonic) -> Self {
         Self { started_at: now, updated_at: now, total, means: [0; 4] }
     }

@@ -45,8 +45,8 @@ pub enum LogMatch {
 ///   start on.
 /// - If entries are unreadable, remember where they end until they have been fetched again.
 ///
-/// A log that shares no entry with the leader's shortened epoch list is truncated to nothing. No election needs such a
-/// log, because the first entry in that list is committed, so a quorum has a later log.
+/// A log that shares no entry with the leader's shortened epoch list is truncated to nothing. No election needs that
+/// log: the first entry in the leader's list is committed, so a quorum of replicas has more recent logs.
 pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -> LogMatch {
     let unreadable_end = log.unreadable_end();
     // Entries after an unreadable one are fetched again.

@@ -99,7 +99,7 @@ pub struct Replica {
     /// The vote that is being written. Only one write is in flight at a time.
     pending_vote: Option<Vote>,
     role: ReplicaRole,
-    /// The log is recovered and not being reopened.
+    /// Whether the log is recovered and is not being reopened.
     is_log_open: bool,
     actions: VecDeque<Action>,
     /// The last leader that announced itself, if this replica is not following it yet.
@@ -120,7 +120,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// `vote` is the content of the vote file.
+    /// Creates a replica. `vote` is the content of the vote file.
     pub fn new(lane: LaneId, me: BrokerId, vote: Vote) -> Self {
         Self {
             lane,
@@ -358,7 +358,7 @@ impl Replica {
                     follower.become_probing();
                 }
             }
-            // Handled elsewhere, see above.
+            // These messages are handled elsewhere, as the documentation of this method explains.
             LaneMessage::Append(_)
             | LaneMessage::InstallSnapshot { .. }
             | LaneMessage::Heartbeat
@@ -411,7 +411,7 @@ impl Replica {
             return;
         }
 
-        // The promise comes before any role. It needs no log, so it does not wait for recovery.
+        // Promise the epoch before taking any role. A promise needs no log, so it does not wait for recovery.
         let announced = self.announced.as_ref().map_or(Epoch(0), |leader| leader.epoch);
         let highest = self.view.epoch.max(announced);
         if highest > self.vote.promised {
@@ -450,7 +450,7 @@ impl Replica {
             _ if self.view.epoch != promised => {}
             _ => match self.view.leader {
                 Some((broker, position)) if broker == self.me => self.become_leader(position, log),
-                // The leader will announce itself.
+                // Another replica was appointed leader, and will announce itself.
                 Some(_) => {}
                 // Wait for the fsync, because the response counts only durable entries, but entries in memory may have
                 // been acknowledged with `quorum_memory`.
@@ -529,8 +529,8 @@ impl Replica {
 
         self.role = ReplicaRole::Transitioning(NextRole::Lead(epoch));
 
-        // The epoch must be durably recorded as accepted before its first entry is sent. A reopened log records that in
-        // its new segment's header, and any other log in the vote.
+        // The epoch must be durably recorded as accepted before its first entry is sent. If the log is reopened, the
+        // epoch is recorded in its new segment's header. Otherwise it is recorded in the vote.
         let resume = Resume::new(log.readable_end().end, epoch, None);
         if log.unreadable_end().is_some() {
             self.reopen(Action::TruncateLog(resume));
@@ -572,9 +572,9 @@ impl Replica {
             self.view.target_replicas.contains(&self.me) && !self.view.members.contains(&self.me);
         let may_be_old = is_learner || log.has_lost_files();
         let matching = match may_be_old && log.has_compaction() && log.next_lsn() > Lsn(0) {
-            // This replica's files may be outdated: they may date from a time when no leader waited for this replica to
-            // compact, or from before it reported its last compaction. They could then still contain deleted values
-            // whose tombstones the other replicas have removed, so the whole log is discarded.
+            // This replica's files may be outdated. They may date from a time when no leader waited for this replica to
+            // compact, or from before the replica reported its last compaction. The files could then still contain
+            // deleted values whose tombstones the other replicas have removed, so the whole log is discarded.
             true => {
                 let acked_end = log.unreadable_end().unwrap_or(log.next_lsn());
                 LogMatch::TruncateLog(Resume::new(Lsn(0), epoch, Some(acked_end.min(leader.end))))

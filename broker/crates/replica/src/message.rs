@@ -67,9 +67,9 @@ pub enum LaneMessage {
     /// The follower's disk no longer holds any value that is deleted by a tombstone from this or an earlier compaction
     /// cycle.
     Purged { round: Lsn },
-    /// The committed log start offsets. They are sent to a follower whose disk is too full to append the entries that
-    /// contain them. The payload is the body of a log start entry. `cleanable_end` is the LSN of a committed lane
-    /// checkpoint, or 0.
+    /// The committed log start offsets. The leader sends this message to a follower whose disk is too full to append
+    /// the entries that contain these offsets. The payload is the body of a log start entry. `cleanable_end` is the LSN
+    /// of a committed lane checkpoint, or 0.
     LogStarts { cleanable_end: Lsn },
     /// The leader asks whether it is still the leader; see `confirmation.rs`.
     ConfirmLeader { round: u64 },

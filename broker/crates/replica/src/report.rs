@@ -10,7 +10,7 @@ use super::usage::{DiskUsage, ReplicaUsage};
 
 const FORMAT: u8 = 1;
 
-/// A report may be lost, so it is resent for as long as it is true.
+/// A replica's report to the controller. A report may be lost, so it is resent for as long as it applies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LaneReport {
     /// Response to a fence, saying how much of the log this replica has.

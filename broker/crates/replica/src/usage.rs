@@ -38,7 +38,8 @@ pub struct ErasureProgress {
     /// End of the log when the erasure began on this replica. Any batch of a deleted topic beyond this LSN was received
     /// from another replica, because this replica appends no new ones.
     pub start_lsn: Lsn,
-    /// Current end of the log. A replica that is behind may still receive batches of deleted topics.
+    /// Current end of the log, which matters because a replica that is behind may still receive batches of deleted
+    /// topics.
     pub end: Lsn,
 }
 

@@ -32,8 +32,9 @@ pub const VOTE_BYTES: usize = 2 * BLOCK_BYTES;
 pub struct Vote {
     /// The replica rejects leaders from lower epochs.
     pub promised: Epoch,
-    /// Last epoch in which the replica accepted entries or was the leader, unless it had to truncate first. A
-    /// truncation records its epoch in the new segment's header instead, so that both take a single durable write.
+    /// Last epoch in which the replica accepted entries or was the leader. If the replica had to truncate its log
+    /// first, the epoch is recorded in the new segment's header instead, so that the truncation and the epoch take a
+    /// single durable write.
     pub accepted: Epoch,
 }
 

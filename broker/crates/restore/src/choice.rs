@@ -19,7 +19,7 @@ pub enum PointChoice {
     Exactly(PointId),
 }
 
-/// A restore point whose metadata is consistent with it, and whose lanes can be restored.
+/// A restore point whose metadata is consistent with the rest of its contents, and whose lanes can be restored.
 #[derive(Debug)]
 pub struct Chosen {
     pub point: RestorePoint,
@@ -32,7 +32,7 @@ pub struct Chosen {
     pub passed_over: Vec<(PointId, BucketError)>,
 }
 
-/// An unusable restore point is skipped only if the request accepts data loss.
+/// Chooses the restore point for a request. An unusable restore point is skipped only if the request accepts data loss.
 pub async fn choose(bucket: &Bucket, request: &Request) -> Result<Chosen, RestoreError> {
     let listed = point::list(bucket).await?;
     let newest = listed.last().ok_or(RestoreError::NoPoints)?.id;
@@ -94,7 +94,7 @@ async fn last_time(bucket: &Bucket, listed: &[ListedPoint]) -> Result<Option<Wal
     Ok(None)
 }
 
-/// Returns `None` if the restore point lacks the request's topic.
+/// Reads a restore point. Returns `None` if the restore point lacks the request's topic.
 async fn read(
     bucket: &Bucket,
     request: &Request,

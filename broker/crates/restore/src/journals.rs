@@ -55,8 +55,8 @@ pub struct Journals<'a> {
 }
 
 impl<'a> Journals<'a> {
-    /// `partitions` has the bounds before the offset jumps. Offsets for partitions that it does not list are left
-    /// unchanged.
+    /// Prepares the fix-up. `partitions` has the partition bounds before the offset jumps. Committed offsets for
+    /// partitions that are not listed there are left unchanged.
     pub fn new(
         metadata: &'a State,
         partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
@@ -78,7 +78,7 @@ impl<'a> Journals<'a> {
         }
     }
 
-    /// Must be given a lane's batches in log order. Accepts any batch.
+    /// Replays a batch, which may belong to any partition. The caller must pass a lane's batches in log order.
     pub fn replay(&mut self, header: &EntryHeader, body: &[u8]) {
         // The broker's own replay skips lost records too.
         if header.is_lost(body) {
@@ -157,7 +157,8 @@ impl<'a> Journals<'a> {
     }
 }
 
-/// `skipped` is the number of the batch's records that precede the log start offset.
+/// Passes each record of a journal batch to `apply`. `skipped` is the number of the batch's records that precede the
+/// log start offset.
 fn each_record<R: JournalRecord>(
     body: &[u8],
     skipped: usize,

@@ -46,27 +46,29 @@ pub use offset_jumps::{NewBatch, OffsetJumps};
 pub struct Request {
     pub url: Box<str>,
     pub point: PointChoice,
-    /// The restore point must contain this topic. Its retention limit is lifted, so that no record expires before it is
-    /// copied. Losses in other topics need no consent.
+    /// If set, the restore point must contain this topic. The topic's retention limit is lifted, so that no record
+    /// expires before it is copied. Losses in other topics do not have to be accepted.
     pub topic: Option<String>,
     pub mode: Mode,
-    /// Restores everything that is intact, from the newest usable restore point. Otherwise any loss fails the restore
-    /// before it claims the bucket.
+    /// Whether to restore everything that is intact, from the newest usable restore point. If not set, any loss fails
+    /// the restore before the bucket is claimed.
     pub accepts_loss: bool,
-    /// Adds no offset jumps. A read-only restore never has them, since the old cluster's clients do not connect to it.
+    /// If set, the restore adds no offset jumps. A read-only restore never adds them, since the old cluster's clients
+    /// do not connect to its broker.
     pub reuses_offsets: bool,
     /// The new cluster and its only broker. That broker has number 1, and keeps its metadata in directory 0.
     pub cluster: ClusterId,
     pub incarnation: Incarnation,
-    /// Number of data directories on that broker, at least 1. Lanes are assigned to them round-robin.
+    /// Number of data directories on the new cluster's broker, at least 1. Lanes are assigned to the directories
+    /// round-robin.
     pub directory_count: u16,
     pub now: Wall,
     pub seed: u64,
 }
 
 impl Request {
-    /// A restore drill with the newest restore point. A caller that keeps the files must still choose the ids and the
-    /// seed.
+    /// Returns the request for a restore drill with the newest restore point. A caller that keeps the files must still
+    /// choose the ids and the seed.
     pub fn read_only(url: &str, now: Wall) -> Self {
         Self {
             url: url.into(),
@@ -103,7 +105,7 @@ pub trait Output {
     fn on_progress(&mut self, _progress: Progress) {}
 }
 
-/// Stores nothing.
+/// The output of a trial run, which stores nothing.
 struct Trial;
 
 impl Output for Trial {
@@ -114,17 +116,17 @@ impl Output for Trial {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Progress {
-    /// The backup is read once before the claim, without being copied.
+    /// The trial run has begun. It reads the backup once before the claim, without copying anything.
     Trying,
     Claimed {
         generation: u64,
     },
-    /// This restore point's objects are looked up next.
+    /// This restore point was chosen, and its objects are looked up next.
     Chosen {
         point: PointId,
         time: Wall,
     },
-    /// `bytes_max` includes dead records, which are not written.
+    /// Progress of the copy. `bytes_max` includes dead records, which are not written.
     Copied {
         lanes: usize,
         lane_count: usize,
@@ -159,14 +161,14 @@ pub struct NewestPoint {
     pub cuts: Vec<(LaneId, Position)>,
     /// The id that the next new partition would have been given.
     pub next_partition: PartitionId,
-    /// The newest of the later restore points, all of which are unusable.
+    /// The newest restore point that was skipped as unusable. All restore points after the chosen one are unusable.
     pub passed_over: Option<(PointId, BucketError)>,
 }
 
-/// Changes nothing. Returns `None` if the bucket has no usable restore point.
+/// Finds the newest usable restore point without changing the bucket. Returns `None` if there is none.
 ///
 /// # Errors
-/// If the bucket fails.
+/// If a bucket request fails.
 pub async fn newest_point(bucket: &Bucket, url: &str) -> Result<Option<NewestPoint>, BucketError> {
     let request = Request { accepts_loss: true, ..Request::read_only(url, Wall(0)) };
     let Chosen { point, mut lanes, metadata, passed_over, .. } =
@@ -234,7 +236,8 @@ pub async fn restore(
     Ok(restored)
 }
 
-/// `generation` is the generation of the new cluster's claim, if it has one.
+/// Restores the chosen restore point to `output`. `generation` is the generation of the new cluster's claim, if the
+/// cluster has a claim.
 async fn copy_point(
     bucket: &Bucket,
     request: &Request,
@@ -266,7 +269,8 @@ async fn copy_point(
     let losses = copy_lanes(chosen.lanes, request, &mut journals, offset_jumps_of, output).await?;
     let mended = journals.mended();
 
-    // The copy phase knows exactly which of an object's records are lost.
+    // If both the lookup and the copy found an object defective, keep the copy's report, which says exactly which
+    // records are lost.
     defects.retain(|defect| losses.iter().all(|loss| loss.object != defect.object));
     defects.extend(losses);
     if !request.accepts_loss && defects.iter().any(|defect| concerns(request, defect, &metadata)) {
@@ -278,7 +282,7 @@ async fn copy_point(
     Ok(Restored { point, time, metadata, partitions, mended, offset_jumps, passed_over, defects })
 }
 
-/// Returns the claimed generation.
+/// Claims the bucket's next generation, and returns that generation.
 async fn claim_next(
     bucket: &Bucket,
     request: &Request,
@@ -314,7 +318,8 @@ fn directory_of(lane: LaneId, request: &Request) -> DirectoryId {
     DirectoryId((lane.0 % u32::from(request.directory_count)) as u16)
 }
 
-/// `generation` is the generation of the new cluster's claim, if it has one.
+/// Builds the new cluster's metadata. `generation` is the generation of the new cluster's claim, if the cluster has a
+/// claim.
 fn new_metadata(request: &Request, old: &State, generation: Option<u64>) -> State {
     let replica =
         |lane| LaneReplica { broker: BrokerId(1), directory: directory_of(lane, request) };
@@ -331,7 +336,7 @@ fn new_metadata(request: &Request, old: &State, generation: Option<u64>) -> Stat
     metadata
 }
 
-/// Returns the losses in the backups.
+/// Copies each lane's backup to `output`. Returns the losses found in the backups.
 async fn copy_lanes(
     lanes: Vec<LaneRestore>,
     request: &Request,

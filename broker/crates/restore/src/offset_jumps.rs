@@ -15,7 +15,8 @@ use corelog_protocol::message::{CleanupPolicy, is_state_topic};
 /// Offsets covered by one batch of an offset jump. A round number keeps the old end offset recognizable in the new
 /// offsets.
 const BATCH_OFFSETS: u32 = 1_000_000_000;
-/// The same before cluster version 4, because release 0.4.0 cannot read a batch with a billion offsets.
+/// Offsets covered by one batch of an offset jump before cluster version 4. Release 0.4.0 cannot read a batch with a
+/// billion offsets.
 const OLD_BATCH_OFFSETS: u32 = 1_000_000;
 const BATCHES_MAX: u64 = 16;
 
@@ -38,7 +39,8 @@ pub struct OffsetJumps {
 }
 
 impl OffsetJumps {
-    /// `clusters_before` is the number of clusters that may have continued from the same state. 0 means no offset jump.
+    /// Computes the size of the offset jumps. `clusters_before` is the number of clusters that may have continued from
+    /// the same state, and 0 means no offset jump.
     pub fn new(metadata: &State, clusters_before: u64) -> Self {
         let is_upgraded = metadata.settings().version >= CLUSTER_VERSION_0_5;
         let batch_offsets = if is_upgraded { BATCH_OFFSETS } else { OLD_BATCH_OFFSETS };

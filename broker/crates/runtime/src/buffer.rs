@@ -27,7 +27,8 @@ enum BufferKind {
 impl Buffer {
     /// Allocates `len` zeroed bytes, at least one. They come from the executor's registered memory until that runs out.
     pub fn new(len: usize) -> Self {
-        // The kernel has pinned the pages of registered memory, so these must not be discarded.
+        // A buffer of this size is zeroed by discarding its pages. That must not be done to registered memory, whose
+        // pages the kernel has pinned.
         if len.is_multiple_of(LAZY_BYTES) {
             return Self::unregistered(len);
         }
@@ -202,8 +203,8 @@ impl GlommioBuffer {
 
     /// Returns the first `len` bytes as a separate buffer.
     fn prefix(&mut self, len: usize) -> Rc<DmaBuffer> {
-        // SAFETY: a bitwise copy of a live buffer. It is inside `ManuallyDrop`, so what it seems to
-        // own is freed once, by `full`, which outlives it (see `drop`).
+        // SAFETY: this is a bitwise copy of a live buffer. The copy is inside `ManuallyDrop`, so the memory is freed
+        // only once, by `full`, which outlives the copy (see `drop`).
         let mut copy = ManuallyDrop::new(unsafe { ptr::read(&*self.full) });
         copy.trim_to_size(len);
         let alias = match self.aliases.iter_mut().position(|alias| Rc::strong_count(alias) == 1) {
@@ -228,7 +229,7 @@ impl GlommioBuffer {
 impl Drop for GlommioBuffer {
     fn drop(&mut self) {
         if self.aliases.iter().all(|alias| Rc::strong_count(alias) == 1) {
-            // SAFETY: dropped once, here, and no copy is left in use.
+            // SAFETY: the buffer is dropped only here, and none of its copies is still in use.
             unsafe { ManuallyDrop::drop(&mut self.full) };
         } else {
             // The executor is shutting down with a write in flight. The kernel may still read the memory, so leak it.

@@ -15,7 +15,7 @@ use crate::{IoBackend, Reactor, io_error, task};
 /// one pool thread.
 pub const DISK_CALLS_MAX: usize = 64;
 
-/// Number of pool threads when io_uring is used. The second one keeps a slow call from blocking the next.
+/// Number of pool threads when io_uring is used. There are two, so that a slow call does not block the next call.
 const IO_URING_POOL_THREADS: usize = 2;
 
 /// glommio's preemption timeout, set so high that it never expires. If the timer expires before the first ready task
@@ -46,9 +46,9 @@ pub struct ExecutorConfig {
     pub pool_cores: Vec<usize>,
     /// Name of the pool's threads, as `top` shows it.
     pub pool_name: String,
-    /// With io_uring: memory that is registered with the kernel, at least 64 KiB.
+    /// Size of the memory that is registered with the kernel, at least 64 KiB. Used only with io_uring.
     pub io_bytes: usize,
-    /// With io_uring: how long an idle executor spins before it sleeps.
+    /// Time for which an idle executor spins before it sleeps. Used only with io_uring.
     pub spin: Duration,
 }
 
@@ -77,7 +77,8 @@ impl Executor {
         Ok(Self { kind, spin })
     }
 
-    /// Runs `main` and the tasks that it spawns, until `main` is complete. One of them must drive the [`Reactor`].
+    /// Runs `main` and the tasks that it spawns, until `main` is complete. One of these tasks must drive the
+    /// [`Reactor`].
     ///
     /// # Errors
     /// If the kernel refuses a descriptor or a ring for the reactor. In that case `main` has not started.
@@ -132,7 +133,7 @@ fn with_threads(config: ExecutorConfig) -> io::Result<LocalRuntime> {
     }
     let pin_pool_thread = move || {
         if !config.pool_cores.is_empty() {
-            // Fails only if all these cores have gone offline. The thread then stays on the executor's core.
+            // Pinning fails only if all these cores have gone offline. The thread then stays on the executor's core.
             _ = pin_thread(&config.pool_cores);
         }
     };

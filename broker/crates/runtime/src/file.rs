@@ -25,7 +25,7 @@ pub const RING_WRITE_BYTES_MAX: usize = 128 << 10;
 /// How a file is opened. The default opens an existing file.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OpenMode {
-    /// Creates the file with these permissions, and fails if it exists.
+    /// If set, the file is created with these permissions, and opening fails if the file already exists.
     pub create: Option<u32>,
     /// `O_DSYNC`: a write is durable when it completes.
     pub is_dsync: bool,
@@ -39,7 +39,8 @@ pub struct DirectFile(Kind);
 
 enum Kind {
     IoUring(DmaFile),
-    /// Each call on the pool holds a reference, so the descriptor stays open until the call returns.
+    /// A file of the threads backend. Each call on the thread pool holds a reference to the file, so the descriptor
+    /// stays open until the call returns.
     Threads {
         file: Arc<File>,
         inode: u64,
@@ -49,8 +50,8 @@ enum Kind {
 impl DirectFile {
     /// Opens a file for reading and writing.
     ///
-    /// The first file that an executor opens on a device must be at least 4 KiB long. glommio reads it to learn whether
-    /// the device supports polled I/O, and reaches the wrong conclusion if the file is empty.
+    /// The first file that an executor opens on a device must be at least 4 KiB long. glommio reads that file to learn
+    /// whether the device supports polled I/O, and reaches the wrong conclusion if the file is empty.
     pub async fn open(path: &Path, mode: OpenMode) -> io::Result<Self> {
         let flags = if mode.is_dsync { libc::O_DSYNC } else { 0 };
         let is_new = mode.create.is_some();
@@ -111,7 +112,7 @@ impl DirectFile {
                 in_glommio(file.read_at_aligned(position, len)).await.map_err(io_error)?,
             ),
             Kind::Threads { file, .. } => {
-                // Allocated here, so that the allocator does not keep memory for each pool thread.
+                // Allocate the buffer on this thread, so that the allocator does not keep memory for each pool thread.
                 let mut buffer = HeapBuffer::new(len);
                 let (buffer, count) = on_pool(file, move |file| {
                     let count = retry_on_intr(|| rustix::io::pread(file, &mut *buffer, position))?;
@@ -132,7 +133,7 @@ impl DirectFile {
                 let buffer = ManuallyDrop::new(buffer);
                 let write =
                     opcode::Write::new(Fd(file.as_raw_fd()), buffer.as_ptr(), buffer.len() as u32);
-                // SAFETY: the buffer is released only after the completion. If the future is dropped, it leaks.
+                // SAFETY: the buffer is released only after the completion. If the future is dropped, the buffer leaks.
                 let written = unsafe { on_ring(write.offset(position).build()) }.await;
                 drop(ManuallyDrop::into_inner(buffer));
                 written

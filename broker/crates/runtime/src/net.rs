@@ -19,7 +19,7 @@ const SOCKET_FLAGS: SocketFlags = SocketFlags::CLOEXEC.union(SocketFlags::NONBLO
 /// A TCP or Unix domain stream socket. Only one task at a time may wait on it.
 pub struct Socket {
     descriptor: OwnedFd,
-    /// The socket is added to the epoll instance when a task first has to wait for it.
+    /// Whether the socket is in the epoll instance. It is added when a task first has to wait for it.
     is_watched: bool,
 }
 
@@ -78,7 +78,7 @@ impl Socket {
         })
     }
 
-    /// Makes a call. If it would block, the socket's next event wakes the task.
+    /// Makes a system call on the socket. If the call would block, the socket's next event wakes the task.
     fn poll_call<T>(
         &mut self,
         cx: &Context<'_>,

@@ -2,7 +2,7 @@
 //!
 //! glommio polls its rings, and then runs the ready tasks unless its latency ring has a new completion. If that
 //! completion wakes no task, as with a canceled timer, glommio considers itself idle and parks. Sockets and timers
-//! belong to the reactor, so nothing else would wake it.
+//! belong to the reactor, so nothing else would wake glommio.
 
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ const RENEW_INTERVAL: Duration = Duration::from_millis(5);
 /// glommio timers that the loop keeps pushing into the future. They reach the kernel only when glommio parks.
 #[derive(Default)]
 pub(crate) struct ParkGuard {
-    /// `None` before the first pass.
+    /// The running timers. `None` before the first pass.
     armed: Option<Armed>,
 }
 
@@ -29,7 +29,7 @@ struct Armed {
 }
 
 impl ParkGuard {
-    /// The loop calls this before it yields. A timer that expires wakes the loop.
+    /// Renews the timers. The loop calls this before it yields, and a timer that expires wakes the loop.
     pub fn renew(&mut self, cx: &mut Context<'_>) {
         let now = Instant::now();
         if self.armed.as_ref().is_some_and(|armed| now < armed.renew_at) {

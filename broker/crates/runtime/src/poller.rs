@@ -53,8 +53,8 @@ impl Poller {
     pub fn take_events(&self, mut report: impl FnMut(u64, EventFlags)) {
         let mut events = [MaybeUninit::<libc::epoll_event>::uninit(); EVENTS_MAX];
         let epoll = self.epoll.as_raw_fd();
-        // Not rustix: a Cargo feature that the bench enables makes it call `epoll_pwait2`, which older sandboxes and
-        // emulators lack. SAFETY: the array has room for that many events.
+        // Call libc instead of rustix, because a Cargo feature that the bench enables makes rustix call `epoll_pwait2`,
+        // which older sandboxes and emulators lack. SAFETY: the array has room for that many events.
         let count =
             unsafe { libc::epoll_wait(epoll, events.as_mut_ptr().cast(), EVENTS_MAX as i32, 0) };
         // After an error the events stay for the next pass.

@@ -59,7 +59,7 @@ enum Backend {
         guard: RefCell<ParkGuard>,
         spin: Duration,
     },
-    /// A duplicate of the epoll instance, which tokio watches.
+    /// The threads backend. Holds a duplicate of the epoll descriptor, which tokio watches.
     Threads(AsyncFd<OwnedFd>),
 }
 
@@ -80,7 +80,7 @@ impl Reactor {
         Ok(result)
     }
 
-    /// Leaks the reactor after a panic. It must not be dropped once its executor is gone.
+    /// Leaks the reactor after a panic. The reactor must not be dropped once its executor is gone.
     pub(crate) fn abandon() {
         std::mem::forget(CURRENT.take());
     }

@@ -19,7 +19,7 @@ use rustix::event::{EventfdFlags, eventfd};
 use crate::DISK_CALLS_MAX;
 use crate::scheduler::yield_to_loop;
 
-/// Room for all operations and the poll, so neither queue of the ring can overflow.
+/// Size of the ring. It has space for all operations and the poll, so neither queue of the ring can overflow.
 const ENTRIES: u32 = (DISK_CALLS_MAX as u32 + 1).next_power_of_two();
 /// Identifies the completion of the poll. An operation is identified by the index of its slot.
 const POLL: u64 = u64::MAX;
@@ -80,7 +80,7 @@ impl Ring {
         usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
     }
 
-    /// Queues a poll that completes as soon as `epoll` has an event, unless the last one is still armed.
+    /// Queues a poll that completes as soon as `epoll` has an event, unless the previous poll is still armed.
     pub fn arm_poll(&self, epoll: BorrowedFd<'_>) {
         if !self.is_poll_armed.replace(true) {
             let poll = opcode::PollAdd::new(Fd(epoll.as_raw_fd()), libc::POLLIN as u32);
@@ -171,7 +171,8 @@ impl Ring {
 pub(crate) struct CompletionSignal {
     eventfd: OwnedFd,
     reader: Rc<BufferedFile>,
-    /// The read stays in flight when something else ends the wait, because canceling it would cost system calls.
+    /// The pending read of the eventfd. It stays in flight when something else ends the wait, because canceling it
+    /// would cost system calls.
     read: RefCell<Option<BoxedLocal<()>>>,
 }
 
@@ -190,8 +191,8 @@ impl CompletionSignal {
         _ = rustix::io::write(&self.eventfd, &1_u64.to_ne_bytes());
     }
 
-    /// Returns `Ready` if the ring has had a completion since the last time that this returned `Ready`. That completion
-    /// may have been taken already.
+    /// Returns `Ready` if the ring has had a completion since this method last returned `Ready`. That completion may
+    /// have been taken already.
     pub fn poll(&self, cx: &mut Context<'_>) -> Poll<()> {
         let mut read = self.read.borrow_mut();
         let future = read.get_or_insert_with(|| {

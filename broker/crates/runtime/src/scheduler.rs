@@ -28,7 +28,7 @@ pub(crate) struct Scheduler {
     sleeping_loop: Cell<Option<Waker>>,
     /// Tasks with work left. One resumes in each pass.
     yielded: RefCell<VecDeque<Waker>>,
-    /// End of the quantum that the tasks share in this pass, once one of them has begun it.
+    /// End of the quantum that the tasks share in this pass. `None` until a task starts the quantum.
     quantum_end: Cell<Option<Instant>>,
 }
 

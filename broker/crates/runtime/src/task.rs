@@ -96,7 +96,7 @@ pub(crate) async fn until_a_task_panics<T>(main: impl Future<Output = T>) -> T {
 
 /// Runs a blocking call on the executor's thread pool.
 pub async fn spawn_blocking<T: Send + 'static>(call: impl FnOnce() -> T + Send + 'static) -> T {
-    // Boxed for the same reason as a task.
+    // Box the call, so that the code of both executors is not monomorphized for each closure type.
     let call: Box<dyn FnOnce() -> T + Send> = Box::new(call);
     match backend() {
         IoBackend::IoUring => in_glommio(glommio::executor().spawn_blocking(call)).await,

@@ -60,9 +60,9 @@ impl Drop for Timer {
 pub(crate) struct Timers {
     tasks: RefCell<BTreeMap<TimerKey, Waker>>,
     created: Cell<u64>,
-    /// The timerfd is watched edge-triggered, so each expiry is an event, and it is never read.
+    /// The timerfd. It is watched edge-triggered, so each expiry is an event and the timerfd never has to be read.
     alarm: OwnedFd,
-    /// In the past if the alarm is not set.
+    /// The time at which the alarm fires. This time is in the past if the alarm is not set.
     alarm_at: Cell<Instant>,
 }
 

@@ -1,8 +1,8 @@
 //! Records for the console: browsing and searching ([`search`]), and the live tail ([`tail`]).
 //!
 //! Both are implemented as scans. The first request starts a scan, and each later request advances it by one short
-//! step. A scan does no work between requests, so a browser cancels it simply by not sending any more. All scans share
-//! one read rate limit.
+//! step. A scan does no work between requests, so a browser cancels a scan simply by sending no more requests. All
+//! scans share one read rate limit.
 //!
 //! Record contents are untrusted, and are sent as Base64.
 
@@ -61,7 +61,7 @@ pub struct RecordsQuery {
     offset: Option<u64>,
     /// Reads forward from this append time, in ms since the Unix epoch.
     time: Option<i64>,
-    /// Only records that contain this text.
+    /// Selects only the records that contain this text.
     #[serde(default)]
     text: String,
     r#in: Option<SearchIn>,
@@ -82,7 +82,7 @@ pub struct ScanStep {
     scan: Option<String>,
     /// Bytes that a search has read.
     bytes: u64,
-    /// Offsets that a search covers.
+    /// Number of offsets that a search covers.
     total: u64,
     unread: u64,
     /// Number of offsets after the first record of an open transaction.
@@ -99,7 +99,7 @@ pub struct ScanStep {
 /// scan is complete.
 pub fn step(site: &Arc<Site>, viewer: &Viewer, query: RecordsQuery) -> Result<ScanStep> {
     let topic = query.topic.as_str();
-    // Check this before the lookup, whose result would reveal whether a forbidden topic exists.
+    // Check the permission before the lookup, whose result would reveal whether a forbidden topic exists.
     viewer.rights().require(Operation::Read, ResourceKind::Topic, topic)?;
     let (topic_id, partitions) =
         site.topic(topic).map(|topic| (topic.id, topic.settings.partitions))?;
@@ -216,7 +216,7 @@ impl Throttle {
         let until = paid_at.map_or(now, |paid_at| paid_at.max(now)) + cost;
         *paid_at = Some(until);
         drop(paid_at);
-        // Small batches share a sleep.
+        // Skip very short sleeps. The debt of several small batches is then paid off in one sleep.
         let pause = (until - now).saturating_sub(BURST);
         if pause > Duration::from_millis(1) {
             std::thread::sleep(pause);
@@ -224,7 +224,8 @@ impl Throttle {
     }
 }
 
-/// Small fetches keep a shard's steps short, and limit how much is fetched in vain past the end of a read.
+/// Creates a consumer that makes small fetches. Small fetches keep a shard's steps short, and limit how much data is
+/// needlessly fetched past the end of a read.
 fn consumer(client: &Client, wait_ms_max: u32) -> Consumer {
     client.consumer_with(
         ConsumerConfig::default()

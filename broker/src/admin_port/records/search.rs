@@ -23,7 +23,8 @@ const WINDOW_BYTES: u64 = 4 << 20;
 const WINDOW_GROWTH: u64 = 4;
 /// A window with larger records than expected is abandoned at this size.
 const WINDOW_BYTES_MAX: u64 = 4 * WINDOW_BYTES;
-/// Timeout for a read. Aborted records do not count toward the byte limit, so only time bounds a window full of them.
+/// Timeout for a read. Aborted records do not count toward the byte limit, so only this timeout bounds a window full of
+/// aborted records.
 const READ_TIME_MAX: Duration = Duration::from_secs(3);
 /// Matches on a page that are at most this many offsets apart are read together.
 const DISTANCE_MAX: u64 = 100;
@@ -31,7 +32,7 @@ const PROBLEMS_MAX: usize = 5;
 
 pub struct Search {
     topic: String,
-    /// With `End`, the search goes backward.
+    /// The position at which the search starts. If it is `End`, the search goes backward.
     from: Position,
     filter: Filter,
     cursors: BTreeMap<u32, Cursor>,
@@ -50,7 +51,7 @@ struct Cursor {
     total: u64,
     /// Number of offsets after the first record of an open transaction.
     held_back: u64,
-    /// In search order. At most [`PAGE_RECORDS`].
+    /// The matches that have not been returned yet, in search order. Holds at most [`PAGE_RECORDS`].
     matches: VecDeque<Match>,
     /// Append time of the record that the search has reached.
     reached_ms: Option<i64>,
@@ -71,7 +72,8 @@ impl Match {
 }
 
 impl Cursor {
-    /// The partition with the lowest rank is next. Returns `None` if this one has no more matches.
+    /// Returns this partition's rank, or `None` if the partition has no more matches. The partition with the lowest
+    /// rank is next.
     fn rank(&self, is_backward: bool) -> Option<i64> {
         if self.matches.is_empty() && self.unread.is_empty() {
             return None;
@@ -202,7 +204,8 @@ impl Search {
     }
 }
 
-/// Both functions read the next window of a partition that has no matches left, and return the bytes of its records.
+/// Both functions read the next window of a partition that has no matches left, and return the size of the window's
+/// records in bytes.
 impl Cursor {
     fn read_forward(
         &mut self,
@@ -231,7 +234,8 @@ impl Cursor {
         Ok(bytes)
     }
 
-    /// Records can only be fetched forward, so the window counts only if it is read to its end.
+    /// Reads the next window of a backward search. Records can only be fetched forward, so the newest matches are known
+    /// only if the window is read to its end.
     fn read_backward(
         &mut self,
         source: &Source<'_>,

@@ -16,12 +16,12 @@ use crate::admin_port::viewer::Viewer;
 const SCANS_MAX: usize = 32;
 /// Keeps one user from evicting the scans of all other users. Without a cluster key, all visitors count as one user.
 const SCANS_PER_USER_MAX: usize = 8;
-/// Idle time after which a scan loses its client. A tail cannot continue without it.
+/// Idle time after which a scan releases its client. A tail cannot continue without its client.
 const CLIENT_IDLE_MAX: Duration = Duration::from_secs(5);
 const IDLE_MAX: Duration = Duration::from_secs(30 * 60);
 
 pub struct Scans {
-    /// Ordered by idle time, longest first. A scan is removed while its step runs.
+    /// The idle scans, longest idle first. A scan is removed from this list while its step runs.
     idle: Mutex<Vec<Scan>>,
     pub(super) clients: Clients,
     pub(super) throttle: Throttle,
@@ -31,7 +31,7 @@ pub(super) struct Scan {
     /// The id that the next request must pass. It is `None` before the first step, and changes after each step. A
     /// retried request therefore fails instead of skipping the records of a lost response.
     id: Option<u64>,
-    /// `None` in a cluster without a key.
+    /// The user who started the scan. `None` in a cluster without a key.
     owner: Option<Principal>,
     topic: TopicId,
     used_at: Instant,

@@ -18,12 +18,12 @@ const BEHIND_MS: i64 = 3_000;
 
 pub struct Tail {
     topic: String,
-    /// `None` means all partitions.
+    /// The partition to tail. `None` means all partitions.
     only: Option<u32>,
     /// The topic's partition count at the previous step.
     partitions: u32,
     filter: Filter,
-    /// `None` before the first step, and before a jump.
+    /// `None` before the first step, and when the tail is about to skip to the end.
     consumer: Option<Consumer>,
     steps_behind: u32,
 }
@@ -40,7 +40,7 @@ impl Tail {
         throttle: &Throttle,
         partitions: u32,
     ) -> Result<ScanStep, HttpError> {
-        // All records of a partition that was added since the start are new.
+        // If a partition was added after the tail started, all of its records are new.
         let (first, from) = if self.consumer.is_some() {
             (self.partitions, Position::Beginning)
         } else {

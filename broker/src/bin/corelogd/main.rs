@@ -168,7 +168,7 @@ fn main() {
 
     let reload = || match read_config(&arguments) {
         Ok(new) => {
-            // Fails only without a subscriber.
+            // The reload fails only if there is no subscriber.
             _ = level.reload(level_of(&new));
             tracing::info!(log_level = new.log_level, "configuration reloaded");
             let settings = config.changes_that_need_restart(&new).join(", ");
@@ -238,7 +238,7 @@ struct HideLibraryNoise;
 const GLOMMIO_NOISE: [&str; 2] = [
     // The probe for polled I/O can fail on a device with 4 KiB sectors. glommio then uses interrupts, as on most disks.
     "got unexpected error when probing iopoll support",
-    // Five lines for each shard. The broker has its own warning about locked memory.
+    // glommio would log five such lines for each shard. The broker has its own warning about locked memory.
     "Error: registering buffers",
 ];
 
@@ -273,7 +273,7 @@ fn serve(config: &Config, status: &[String], signal: &StopRequest, reload: impl 
     tracing::info!(signal = name, "stopping");
 }
 
-/// Notifies systemd, if it started this process. Blocks while the notification socket is full.
+/// Notifies systemd, if systemd started this process. Blocks while the notification socket is full.
 fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "cannot notify systemd: check NOTIFY_SOCKET");
@@ -302,8 +302,8 @@ fn node_layout(text: &str) -> Result<NodeLayout, &'static str> {
     }
 }
 
-/// Describes where Kafka clients are served, in the form of their `bootstrap.servers`. Returns `None` if they are not
-/// served.
+/// Describes where Kafka clients are served, in the form of their `bootstrap.servers`. Returns `None` if the broker
+/// does not serve Kafka clients.
 fn kafka_line(addresses: &[SocketAddr]) -> Option<String> {
     let addresses: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
     (!addresses.is_empty()).then(|| format!("Kafka clients are served on {}.", addresses.join(",")))
@@ -415,7 +415,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     Ok(config)
 }
 
-/// Like [`refuse`], but in the log format.
+/// Like [`refuse`], but prints the error in the log format.
 fn refuse_start(config: &Config, error: &StartError) -> ! {
     let status = error.to_string();
     log_queue::with_timeout(move || notify(&[NotifyState::Status(&status)]));

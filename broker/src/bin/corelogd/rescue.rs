@@ -40,7 +40,7 @@ pub struct RecoverArguments {
     reuse_offsets: bool,
 }
 
-/// Returns the exit code, which is 1 if it only printed a report.
+/// Returns the exit code, which is 1 if the command only printed a report.
 pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
     // Reading the directories is slow, so detect a bad survey file first.
     let surveys = arguments.surveys.iter().map(|file| Survey::read(file));
@@ -148,7 +148,7 @@ pub fn export(directories: &[PathBuf], topic: &str) -> Result<i32, StartError> {
     Ok(i32::from(!problems.is_empty()))
 }
 
-/// The object that `corelog produce --format json` reads.
+/// Converts a record to the JSON object that `corelog produce --format json` reads.
 fn to_json(
     topic: &str,
     ExportedRecord { partition, offset, record }: &ExportedRecord<'_>,

@@ -34,15 +34,15 @@ pub struct RestoreArguments {
     /// Default: the newest.
     #[arg(long, value_name = "ID|TIME", value_parser = parse_point)]
     point: Option<PointChoice>,
-    /// For a drill, or to get a topic back: the new broker never writes to the bucket, and the bucket's owner keeps
-    /// running.
+    /// Restores for a drill, or to get a topic back. The new broker never writes to the bucket, and the bucket's owner
+    /// keeps running.
     #[arg(long)]
     read_only: bool,
     /// Chooses the last restore point that contains this topic, and lifts the topic's retention limits.
     #[arg(long, value_name = "NAME", requires = "read_only")]
     topic: Option<String>,
-    /// For disaster recovery: the new broker takes ownership of the bucket. A cluster that still uses the bucket loses
-    /// it permanently.
+    /// Makes the new broker take ownership of the bucket, for disaster recovery. A cluster that still uses the bucket
+    /// loses it permanently.
     #[arg(long, conflicts_with = "read_only")]
     take_over: bool,
     /// Restores everything that is intact from the newest usable restore point, and lists the rest.

@@ -21,7 +21,7 @@ pub enum Tool {
         #[arg(value_name = "HOST", required_unless_present = "config")]
         hosts: Vec<String>,
         /// Secures an existing cluster instead: writes a key next to this configuration file, and adds the key's path
-        /// to it. Creates the file if the broker has none yet.
+        /// to the file. Creates the file if the broker has none yet.
         #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "folder"])]
         config: Option<PathBuf>,
         /// Folder for the files that each broker needs.
@@ -72,7 +72,7 @@ pub enum Tool {
         /// Data directory of this broker, if it is not in the configuration. Repeat the option for several.
         #[arg(long, value_name = "DIRECTORY")]
         data: Vec<PathBuf>,
-        /// Address at which the new brokers reach this one, if it is not in a cluster yet.
+        /// Address at which the new brokers reach this broker, if this broker is not in a cluster yet.
         #[arg(long, value_name = "HOST[:PORT]")]
         address: Option<String>,
         /// Output folder, which gets a subfolder for each new broker.
@@ -218,7 +218,8 @@ fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
     )
 }
 
-/// Brokers on loopback share one host, so each needs its own address and its own data directory.
+/// Returns the commands that start the brokers. Brokers on loopback share one host, so each needs its own address and
+/// its own data directory.
 fn start_commands(config: &Path, addresses: &[String]) -> String {
     let command = format!("corelogd --config {}", config.display());
     let on_loopback = |address: &String| {

@@ -34,12 +34,13 @@ input! {
         /// How long restore points are kept. Default: unchanged, or 2d.
         #[arg(long, value_name = "TIME")]
         pub keep_points: Option<Span>,
-        /// Claim the bucket even if objects are missing, or another copy of this cluster owns it. That copy can only
-        /// read from then on.
+        /// Claim the bucket even if objects are missing, or another copy of this cluster owns it. From then on, the
+        /// other cluster can only read the bucket.
         #[arg(long)]
         #[serde(default)]
         pub take_over: bool,
-        /// Fail if the work has not finished within this time. It then continues in the background. Default: no limit.
+        /// Fail if the work has not finished within this time. The work then continues in the background. Default: no
+        /// limit.
         #[arg(long, value_name = "TIME")]
         pub wait: Option<Span>,
     }
@@ -165,7 +166,7 @@ fn eviction_preview(session: &Session, local_ms: u64) -> Result<Preview> {
     )))
 }
 
-/// Describes how much of a topic stays on local disks. Returns `None` if all of it does.
+/// Describes how much of a topic stays on local disks. Returns `None` if the whole topic stays.
 fn local_limits(info: &TopicInfo, default_ms: u64) -> Option<String> {
     let config = |name: &str| {
         info.configs.iter().find(|config| config.name == name).map(|config| config.value.as_str())
@@ -189,8 +190,8 @@ fn local_limits(info: &TopicInfo, default_ms: u64) -> Option<String> {
 input! {
     /// Stop all writes to the bucket: uploads, restore points and deletions.
     ///
-    /// Records that were evicted from local disks are not copied back. They are still read from the bucket, so it must
-    /// not be deleted.
+    /// Records that were evicted from local disks are not copied back. They are still read from the bucket, so the
+    /// bucket must not be deleted.
     pub struct DetachBucket {}
 }
 

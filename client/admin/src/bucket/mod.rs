@@ -23,7 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 input! {
     /// Take a restore point now, and wait until it is in the bucket. It contains all previously acknowledged records.
     pub struct TakePoint {
-        /// Fail if the work has not finished within this time. It then continues in the background. Default: no limit.
+        /// Fail if the work has not finished within this time. The work then continues in the background. Default: no
+        /// limit.
         #[arg(long, value_name = "TIME")]
         pub wait: Option<Span>,
     }
@@ -94,7 +95,8 @@ input! {
         #[arg(long)]
         #[serde(default)]
         pub accept_loss: bool,
-        /// Fail if the work has not finished within this time. It then continues in the background. Default: no limit.
+        /// Fail if the work has not finished within this time. The work then continues in the background. Default: no
+        /// limit.
         #[arg(long, value_name = "TIME")]
         pub wait: Option<Span>,
     }
@@ -188,7 +190,7 @@ impl Change for VerifyBucket {
         let loss = loss.ok_or_else(|| ErrorKind::Refused.error("nothing was changed", NO_LOSS))?;
         consent.check(|| Ok(preview_of_loss(Some(&loss))))?;
 
-        // The prompt may have been open for a long time.
+        // Check the loss again, because the prompt may have been open for a long time.
         if session.admin.bucket()?.finding != loss {
             return Err(
                 ErrorKind::Refused.error("the loss has changed meanwhile", "repeat the command")

@@ -32,19 +32,19 @@ results! {
         points_kept_ms: u64 = status.points_kept_ms,
         /// Whether the bucket is on hold, so that no restore point expires and no object is deleted.
         held: bool = status.is_held,
-        /// Null until this generation has a restore point.
+        /// The newest restore point. Null until this generation has one.
         newest_point: Option<RestorePoint> = RestorePoint::newest(status),
         /// `pending`, `intact` or `damaged`. Records are evicted from local disks only while the bucket is intact.
         integrity: &'static str = status.integrity.name(),
         /// One sentence for each current problem.
         problems: Vec<String> = problems(status),
-        /// Null if the broker has no current statistics.
+        /// Tiered storage statistics. Null if the broker has no current statistics.
         activity: Option<BucketFigures> = status.activity.as_ref().map(BucketFigures::of),
     }
 
     struct RestorePoint(number: u64, time_ms: i64, age_ms: u64) {
         number: u64,
-        /// In UTC, in the format that `corelogd restore --point` accepts.
+        /// The time in UTC, in the format that `corelogd restore --point` accepts.
         time: String = jiff::Timestamp::from_millisecond(time_ms).unwrap_or_default().to_string(),
         time_ms: i64,
         age_ms: u64,
@@ -54,13 +54,13 @@ results! {
     struct BucketFigures(activity: &BucketActivity) {
         /// Estimate of the bytes that are not uploaded yet.
         backlog_bytes: u64 = activity.backlog_bytes,
-        /// Records of topics with the policy `delete`.
+        /// Size of the records of topics with the policy `delete`.
         history_bytes: u64 = activity.history_bytes,
-        /// Compacted topics, queues and group state. These also stay on local disks.
+        /// Size of compacted topics, queues and group state. This data also stays on local disks.
         backup_bytes: u64 = activity.backup_bytes,
-        /// Partitions that have records only in the bucket.
+        /// Number of partitions that have records that exist only in the bucket.
         evicted_partitions: u32 = activity.evicted_partitions,
-        /// Lanes that are missing from the numbers above, because no leader has reported them.
+        /// Number of lanes that are missing from these statistics, because no leader has reported them.
         lanes_unknown: u32 = activity.lanes_unknown,
         /// Time until the first disk fills up at its current growth rate. Null if no disk is growing.
         seconds_until_full: Option<u64> = activity.seconds_until_full,
@@ -71,7 +71,7 @@ results! {
         put_bytes: u64 = activity.put_bytes,
         get_bytes: u64 = activity.get_bytes,
         failed_requests: u64 = activity.failures,
-        /// Null unless an inspection is running.
+        /// Progress of the running inspection, in percent. Null unless an inspection is running.
         inspection_percent: Option<u64> = inspection_percent(activity),
     }
 }

@@ -24,7 +24,7 @@ input! {
 results! {
     struct BucketTopic(name: &str, bytes: u64) {
         topic: String = name.into(),
-        /// Includes expired and superseded records that the bucket has not dropped yet.
+        /// The topic's size in the bucket. Includes expired and superseded records that the bucket has not dropped yet.
         bytes: u64,
     }
 }

@@ -42,8 +42,8 @@ impl Operation for ShowStatus {
 }
 
 impl Survey {
-    /// Gets the brokers and lanes from the broker that reported the problems. Returns `None` if a problem prevents it
-    /// from listing them.
+    /// Gets the brokers and lanes from the broker that reported the problems. Returns `None` if a problem prevents that
+    /// broker from listing them.
     pub fn layout(&self, session: &Session) -> Result<Option<ClusterStatusReply>> {
         let admin = match &self.address {
             Some(address) => session.admin_at(address, session.timeout)?,
@@ -60,7 +60,7 @@ impl Survey {
 }
 
 results! {
-    /// Contains only `health` if a problem prevents the brokers from listing the rest.
+    /// The cluster's status. Contains only `health` if a problem prevents the brokers from listing the rest.
     struct ClusterStatus(survey: &Survey, status: Option<&ClusterStatusReply>) {
         health: Health = Health::of(&survey.health, &survey.silent),
         #[serde(flatten)]
@@ -96,7 +96,7 @@ results! {
         me: u32 = status.me.0,
         cluster_version: u16 = status.cluster_version,
         replicas_wanted: u8 = status.replicas_wanted,
-        /// Absent without a cluster, or if the controller could not be queried.
+        /// The self-healing status. Absent for a standalone broker, or if the controller could not be queried.
         healing: Option<Healing> = status.healing.map(|healing| Healing::of(healing, status)),
         metadata_leader: Option<u32> = status.metadata_leader.map(|id| id.0),
         voters: Vec<u32> = numbers(&status.voters),
@@ -164,7 +164,7 @@ fn numbers(brokers: &[BrokerId]) -> Vec<u32> {
     brokers.iter().map(|id| id.0).collect()
 }
 
-/// Total load of the lanes that a broker leads. None if the load of any is unknown.
+/// Total load of the lanes that a broker leads. `None` if the load of any of those lanes is unknown.
 pub fn load_of_broker(status: &ClusterStatusReply, id: BrokerId) -> Option<LaneLoad> {
     status.led_by(id).try_fold(LaneLoad::default(), |sum, lane| {
         let load = lane.load?;

@@ -27,7 +27,7 @@ const TAKEN_FOR_DEAD: [&str; 2] = ["broker_unreachable", "replica_missing"];
 pub struct Survey {
     /// The response of the best-connected broker, corrected using the other brokers' responses.
     pub health: HealthReply,
-    /// The address at which that broker responded, unless it is the one that was queried first.
+    /// The address at which the best-connected broker responded. `None` if that broker was the first one queried.
     pub address: Option<String>,
     /// Brokers that did not respond.
     pub silent: Vec<BrokerId>,
@@ -35,7 +35,8 @@ pub struct Survey {
 
 struct Answer {
     health: HealthReply,
-    /// `None` for the first response, which may have come through any of the configured addresses.
+    /// The address that was queried. `None` for the first response, which may have come through any of the configured
+    /// addresses.
     address: Option<String>,
 }
 
@@ -57,7 +58,7 @@ fn ask_all(session: &Session, configured: &str) -> Result<Vec<Answer>> {
     let first = session.admin.health()?;
     let mut addresses: BTreeSet<&str> = first.peers.iter().map(|peer| &*peer.address).collect();
     if !first.peers.is_empty() && configured.contains(',') {
-        // Behind forwarded ports, only the configured addresses work.
+        // Try the configured addresses too, because only they work if the brokers are behind forwarded ports.
         addresses.extend(configured.split(',').map(str::trim));
     }
     let others: Vec<Answer> = thread::scope(|scope| {
@@ -202,7 +203,7 @@ fn combine(answers: &[Answer]) -> Survey {
             ..health.findings.remove(position)
         }));
     }
-    // A cause comes before its consequences, within each severity.
+    // Insert the new problems first, so that within each severity a cause is listed before its consequences.
     health.findings.splice(0..0, added);
     health.findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
     Survey { health, address: best.address.clone(), silent }
@@ -221,7 +222,7 @@ fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
         let about_it =
             all().flat_map(|health| &health.findings).filter(|finding| finding.subject == subject);
         let advice = match all().filter(|health| health.broker == broker).find_map(not_ready) {
-            // Only the broker itself knows why the others reject it.
+            // Only the rejected broker itself knows why the other brokers reject it.
             Some(own) => format!("{}. Otherwise check the network", own.advice),
             None => "check the network and the firewalls between these brokers; none of them \
                 needs to be replaced"

@@ -22,13 +22,13 @@ pub struct Route {
     signature: Signature,
 }
 
-/// The functions return the JSON response.
+/// The functions that handle a route. Each returns the JSON response.
 #[derive(Clone, Copy)]
 pub enum Handler {
     /// Takes the query of a GET.
     Report(fn(&Session, &str) -> Result<String>),
-    /// Both take the body of a POST. A preview also takes the route's name and the broker's address, to build the
-    /// equivalent command.
+    /// Both functions take the body of a POST. A preview also takes the route's name and the broker's address, to build
+    /// the equivalent command.
     Change {
         preview: fn(&Session, &[u8], &str, SocketAddr) -> Result<String>,
         carry_out: fn(&Session, &[u8], Consent) -> Result<String>,
@@ -45,7 +45,7 @@ results! {
 
     struct ErrorAnswer(message: String, preview: Option<Preview>) {
         error: ErrorMessage = ErrorMessage::of(message),
-        /// With status 428, the consequences that need confirmation.
+        /// The consequences that need confirmation. Present with status 428.
         #[serde(skip_serializing_if = "Option::is_none")]
         preview: Option<Preview>,
     }
@@ -90,7 +90,7 @@ fn preview<C: Change>(
         None => (String::new(), ""),
     };
     let yes = if preview.destroys.is_empty() { "" } else { "--yes " };
-    // The command names the broker, so that it cannot change another cluster when it is pasted.
+    // The command names the broker, so that pasting the command cannot change another cluster.
     let options = format!("{format}{yes}--broker {}", quoted(&broker.to_string()));
     let arguments = command_line::arguments(
         &C::augment_args(clap::Command::default()),

@@ -28,9 +28,9 @@ results! {
         id: u32 = id.0,
         partitions: u32 = settings.partitions,
         replicas: u8 = settings.replicas,
-        /// Null means unlimited.
+        /// Retention time in ms. Null means unlimited.
         retention_ms: Option<u64> = settings.retention_ms,
-        /// Per partition. Null means unlimited.
+        /// Retention size per partition. Null means unlimited.
         retention_bytes: Option<u64> = settings.retention_bytes,
         policy: &'static str = settings.cleanup.policy.name(),
         compaction_lag_ms_min: u64 = settings.cleanup.lag_ms_min,
@@ -52,7 +52,7 @@ results! {
         id: u32 = topic.id.0,
         partitions: u32 = topic.partitions,
         replicas: u8 = topic.replicas,
-        /// Total over all replicas.
+        /// Disk usage, summed over all replicas.
         disk_bytes: u64 = sizes.get(&topic.id).copied().unwrap_or(0),
         /// False if a broker did not respond, or if the user may not see sizes.
         disk_bytes_complete: bool = is_complete,
@@ -61,7 +61,7 @@ results! {
     struct TopicDescription(info: &TopicInfo, places: Vec<Partition>) {
         #[serde(flatten)]
         topic: Topic = info.into(),
-        /// Absent without a cluster.
+        /// The brokers' addresses. Absent for a standalone broker.
         #[serde(skip_serializing_if = "Vec::is_empty")]
         brokers: Vec<BrokerAddress> = info.brokers.places.iter().map(BrokerAddress::of).collect(),
         places: Vec<Partition>,
@@ -72,7 +72,7 @@ results! {
         id: u32 = place.partition.0,
         shard: u16 = place.shard.0,
         lane: u32 = place.lane.0,
-        /// Absent without a cluster.
+        /// The replication status. Absent for a standalone broker.
         #[serde(flatten)]
         replication: Option<Replication> = (!replicas.is_empty()).then(|| Replication::of(place, replicas)),
         log_start: Option<u64> = bounds.as_ref().ok().map(|bounds| bounds.log_start.0),

@@ -1,4 +1,4 @@
-//! Deletes the oldest records of a topic, or the whole topic, and protects a topic against that.
+//! Deletes the oldest records of a topic, or the whole topic, and protects a topic against deletion.
 
 use std::time::Duration;
 
@@ -11,10 +11,11 @@ use crate::place::Place;
 use crate::units::{Span, counted};
 use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, input, results};
 
-/// Counting queries the partitions one by one, so it needs more time than a single request.
+/// Minimum time allowed for counting records. The count queries the partitions one by one, so it needs more time than a
+/// single request.
 const COUNT_TIME_MIN: Duration = Duration::from_secs(5);
-/// A deletion may be needed to free a full disk while the bucket is unavailable, so it waits only this long for its
-/// restore point.
+/// Maximum time that a topic deletion waits for its restore point. The wait is limited because the deletion may be
+/// needed to free a full disk while the bucket is unavailable.
 const POINT_TIME_MAX: Duration = Duration::from_secs(20);
 
 input! {

@@ -110,7 +110,7 @@ input! {
         /// atomic write can cover both. If that topic has fewer partitions, its lanes are reused in order.
         #[arg(long, value_name = "TOPIC")]
         beside: Option<String>,
-        /// Serve the topic on the cores that the brokers reserve under this name. It cannot be changed later.
+        /// Serve the topic on the cores that the brokers reserve under this name. The pool cannot be changed later.
         #[arg(long, value_name = "NAME")]
         pool: Option<String>,
         /// Succeed if the topic already exists, regardless of its settings.
@@ -378,7 +378,8 @@ fn lowered(old: Option<u64>, new: Option<u64>) -> Option<u64> {
     new.filter(|new| *new < old.unwrap_or(u64::MAX))
 }
 
-/// The kinds of records that new settings delete, and that only a read of the whole topic could count.
+/// Describes the kinds of records that the new settings would delete, but that could be counted only by reading the
+/// whole topic.
 fn uncountable_losses(old: TopicSettings, new: TopicSettings) -> Vec<String> {
     let mut losses = Vec::new();
     if let Some(limit) = lowered(old.retention_bytes, new.retention_bytes) {

@@ -26,8 +26,8 @@ pub struct FileOptions {
     /// For librdkafka: where to write the cluster's public certificate. Default: a file in the current folder.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// For Kafka clients, if the brokers have `tls.certificate`: the PEM file of its CA, or `system` if the clients'
-    /// hosts already trust that CA.
+    /// The CA that Kafka clients must trust if the brokers have `tls.certificate`. Give the CA's PEM file, or `system`
+    /// if the clients' hosts already trust that CA.
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
 }
@@ -36,8 +36,8 @@ pub struct FileOptions {
 enum Format {
     /// A profile, for CORELOG_PROFILE and --profile.
     Corelog,
-    /// For `kcat -F` and other librdkafka-based programs. Refers to a second file with the cluster's public
-    /// certificate.
+    /// Settings for `kcat -F` and other librdkafka-based programs. They refer to a second file with the cluster's
+    /// public certificate.
     Librdkafka,
     /// Properties, for Kafka's Java clients and the --command-config of its tools.
     Java,
@@ -171,8 +171,8 @@ impl ClientFile {
     }
 }
 
-/// Chooses the CA for a Kafka client. The brokers present the operator's own certificate to such clients, if they have
-/// one.
+/// Chooses the CA for a Kafka client. If the operator has configured a certificate, the brokers present that
+/// certificate to Kafka clients.
 fn kafka_trust(context: &Context, tls: Option<&Tls>, options: &FileOptions) -> Result<Trust> {
     match (tls, options.authority.as_deref()) {
         (None, None) => Ok(Trust::NoTls),
@@ -192,7 +192,7 @@ fn kafka_trust(context: &Context, tls: Option<&Tls>, options: &FileOptions) -> R
     }
 }
 
-/// The content goes into a client's file, so a private key is refused.
+/// Reads a CA file. A private key is refused, because the content goes into a client's file.
 fn read_authority(path: &Path) -> Result<String> {
     let problem = match std::fs::read_to_string(path) {
         Ok(pem) if pem.contains("PRIVATE KEY") => "has a private key".to_owned(),
@@ -234,7 +234,7 @@ fn shows_foreign_certificate(context: &Context, tls: &Tls) -> bool {
         let name = ServerName::try_from("localhost").map_err(io::Error::other)?;
         let mut session =
             ClientConnection::new(Arc::clone(&config), name).map_err(io::Error::other)?;
-        // Without the preamble, the broker would log a rejected connection.
+        // Send the preamble, or the broker would log a rejected connection.
         let mut stream = rustls::Stream::new(&mut session, &mut socket);
         stream.write_all(&Preamble { shard: ShardId(0) }.encode())
     };

@@ -20,16 +20,16 @@ use crate::failure::Result;
 #[derive(Args, Debug, Default)]
 #[command(next_help_heading = "Rights (each may be repeated; a name that ends with * is a prefix)")]
 pub struct Rights {
-    /// Produce to a topic: Write on it.
+    /// Allow producing to a topic (the Write permission).
     #[arg(long, value_name = "TOPIC")]
     produce: Vec<String>,
-    /// Consume a topic: Read on it. A member of a group also needs --group.
+    /// Allow consuming a topic (the Read permission). A member of a group also needs --group.
     #[arg(long, value_name = "TOPIC")]
     consume: Vec<String>,
-    /// Be a member of a consumer group, or a worker of a queue with this name: Read on it.
+    /// Allow joining the consumer group, or working on the queue, with this name (the Read permission).
     #[arg(long, value_name = "GROUP")]
     group: Vec<String>,
-    /// Work on a topic's `default` queue: Read on both, and Write and Create on TOPIC.dead.
+    /// Allow working on a topic's `default` queue: Read on the topic and the queue, and Write and Create on TOPIC.dead.
     #[arg(long, value_name = "TOPIC")]
     work: Vec<String>,
     /// Be a member of a role. Built in: admin, operator and monitor.

@@ -137,8 +137,8 @@ fn add(context: &Context, output: &mut Output, entries: &Entries) -> Result<()> 
     Ok(())
 }
 
-/// An entry for a nonexistent user is valid, but usually a typo. The change has already been made, so a failure to list
-/// the users does not matter.
+/// Warns about rules and memberships for nonexistent users, which are valid but usually a typo. The change has already
+/// been made, so a failure to list the users does not matter.
 pub fn warn_of_missing_users<'a>(
     output: &Output,
     admin: &Admin,
@@ -153,7 +153,8 @@ pub fn warn_of_missing_users<'a>(
     }
 }
 
-/// Roles are not created explicitly, so a typo in a role name would go unnoticed.
+/// Warns about memberships in roles that have no rules. Roles are not created explicitly, so a typo in a role name
+/// would otherwise go unnoticed.
 fn warn_of_roles_without_rules(output: &Output, admin: &Admin, memberships: &[Membership]) {
     for role in memberships.iter().map(|membership| &membership.role) {
         if role.role_name().and_then(BuiltInRole::from_name).is_none()
@@ -165,8 +166,8 @@ fn warn_of_roles_without_rules(output: &Output, admin: &Admin, memberships: &[Me
     }
 }
 
-/// The broker ignores the removal of a missing entry. An operator must not mistake that for a revocation, so it is
-/// reported.
+/// Removes entries, and reports any that do not exist. The broker ignores the removal of a missing entry, and an
+/// operator must not mistake that for a revocation.
 fn remove(context: &Context, output: &mut Output, wanted: Entries) -> Result<()> {
     let admin = context.connect_admin()?;
     let stored = list_entries(&admin)?;
@@ -266,7 +267,7 @@ pub fn acl(runner: Runner<'_>, command: AclCommand) -> Result<()> {
                     "a request names one resource, not a prefix",
                 ));
             };
-            // No client has the unspecified address.
+            // If no host is given, use the unspecified address, which no client has.
             let host = host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
             let (operation, kind, name) = (right.operation, right.kind, name.into());
             explain(

@@ -38,15 +38,15 @@ pub enum UserCommand {
         rights: Box<Rights>,
     },
     List(ListUsers),
-    /// Give a user a new random password, and print its new file.
+    /// Give a user a new random password, and print the user's new client file.
     ///
     /// Do not redirect the output to the profile that this command uses: the shell would empty it first.
     Rotate {
         /// Name of the user.
         #[arg(value_parser = super::name)]
         name: String,
-        /// Keep accepting the old password for this long, as in 1h. Default: it expires immediately, and its
-        /// connections are closed.
+        /// Keep accepting the old password for this long, as in 1h. By default, the old password expires immediately,
+        /// and the connections that used it are closed.
         #[arg(long, value_name = "TIME", value_parser = span)]
         keep: Option<Duration>,
         #[command(flatten)]
@@ -132,7 +132,7 @@ fn set_password(
     })
 }
 
-/// The password has only letters, digits, `-` and `_`, so that no format needs to escape it.
+/// Generates a password from only letters, digits, `-` and `_`, so that no format needs to escape it.
 fn random_password() -> Result<SecretString> {
     let mut bytes = [0; PASSWORD_RANDOM_BYTES];
     File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes)).map_err(

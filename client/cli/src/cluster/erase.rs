@@ -16,7 +16,8 @@ use crate::arguments::OperationOptions;
 use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::operation::{Guarded, Runner, Yes, print_preview};
 
-/// The largest segment is rewritten within this time at any sensible rate.
+/// Maximum time that an erasure may go without progress. At any sensible rate, the largest segment is rewritten within
+/// this time.
 const PATIENCE: Duration = Duration::from_secs(600);
 const CONTINUE: &str = "the erasure continues automatically once all replicas are running and no cleaner is \
     paused; `corelog cluster status --all` shows it";
@@ -41,8 +42,8 @@ pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTop
 
     let numbers: Vec<String> = lanes.iter().map(LaneId::to_string).collect();
     let erase = Operation::Erase { lanes: lanes.clone() };
-    // Check the permission to erase before deleting, so that a user who lacks it finds out while the topic still
-    // exists.
+    // Check the permission to erase before deleting, so that a user who lacks that permission finds out while the topic
+    // still exists.
     cluster.admin.check(&erase)?;
 
     let preview = || Ok(erasure(delete.preview(&session)?, &admin.cluster()?, &lanes));

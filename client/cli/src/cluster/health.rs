@@ -45,7 +45,8 @@ fn print_findings(output: &mut Output, health: &HealthReply, silent: &[BrokerId]
 }
 
 /// Warns if a cluster at a non-loopback address responded without a login, which only brokers with `--insecure` do.
-/// This is not a health problem, because the operator chose it, so the exit code and the probes are unaffected.
+/// This is not a health problem, because the operator chose to run without security, so the exit code and the probes
+/// are unaffected.
 pub fn warn_if_insecure(context: &Context, output: &Output, health: &HealthReply) {
     if context
         .profile

@@ -22,7 +22,7 @@ use crate::operation::Yes;
 /// Brokers report their disks and loads within this time.
 const REPORT_WAIT: Duration = Duration::from_secs(12);
 
-/// Guards a plan that removes replicas. The other plans only move them.
+/// Guards a plan that removes replicas. The other plans only move replicas.
 struct Guard<'a> {
     preview: &'a dyn Fn(&ClusterStatusReply) -> Preview,
     yes: Yes,
@@ -163,8 +163,8 @@ impl Cluster<'_> {
             let status = self.admin.cluster()?;
             match plan(&status) {
                 Ok(steps) => break (status, steps),
-                // These clear within seconds of startup. The other temporary obstacles may last as long as copying a
-                // replica takes.
+                // These two obstacles clear within seconds of startup. The other temporary obstacles may last as long
+                // as copying a replica takes.
                 Err(NoPlan::SpaceNotKnown { .. } | NoPlan::VotersNotReady)
                     if Instant::now() < until =>
                 {
@@ -197,7 +197,8 @@ impl Cluster<'_> {
         };
         let after = self.admin.carry_out_plan(plan, how.patience, on_progress)?;
         if !steps.is_empty() {
-            // A script may query the health next, and must not see the state from during the last step.
+            // Wait for the next health evaluation, because a script may query the health next, and must not see a state
+            // that dates from the last step.
             std::thread::sleep(corelog_admin::cluster::EVALUATION);
         }
         Ok(Some((steps, after.version)))

@@ -10,7 +10,7 @@ use corelog_admin::units::{bytes, duration};
 use super::{brokers_text, listed};
 use crate::output::{Output, Progress};
 
-/// A line that differs from the last one only in its figures is printed this often.
+/// A progress line that differs from the previous line only in its figures is printed at this interval.
 const FIGURES_EVERY: Duration = Duration::from_secs(2);
 
 pub struct Meter {

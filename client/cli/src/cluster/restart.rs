@@ -21,7 +21,7 @@ const POLL: Duration = Duration::from_millis(200);
 struct Restart<'a> {
     context: &'a Context,
     admin: &'a Admin,
-    /// Shell command that restarts a broker. If None, the operator restarts it by hand.
+    /// Shell command that restarts a broker. If None, the operator restarts the broker by hand.
     run: Option<&'a str>,
     patience: Duration,
     progress: Progress,
@@ -86,7 +86,8 @@ fn are(brokers: &[BrokerId]) -> String {
     format!("{} {}", brokers_text(brokers), if brokers.len() == 1 { "is" } else { "are" })
 }
 
-/// The given brokers, or all. The metadata leader is last, so that its leadership moves only once.
+/// Returns the brokers in restart order: the given brokers, or else all of them. The metadata leader is last, so that
+/// the metadata leadership moves only once.
 fn order(status: &ClusterStatusReply, numbers: &[u32]) -> Result<Vec<BrokerId>> {
     let mut order: Vec<BrokerId> = Vec::new();
     for id in numbers.iter().copied().map(BrokerId) {
@@ -182,7 +183,8 @@ impl Restart<'_> {
         match self.admin.carry_out(&undrain, self.patience, |_, _| {}) {
             Ok(_) => restarted,
             Err(error) => {
-                // If the restart failed too, report that error, because it is more useful than this one.
+                // If the restart failed too, report that error, because it is more useful than the error from the
+                // undrain.
                 let failure = restarted.err().unwrap_or_else(|| error.into());
                 let fix = format!(
                     "broker {broker} may still be drained; `corelog cluster undrain {broker}` lets it lead again"

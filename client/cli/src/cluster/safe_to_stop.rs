@@ -73,7 +73,7 @@ fn objection(status: &ClusterStatusReply, broker: BrokerId) -> Option<Failure> {
             let counts = replica.is_caught_up || replica.broker == broker;
             (replica.broker, is_alive(replica.broker) && counts)
         });
-        // During the switch to new replicas, the previous ones need a quorum too.
+        // During the switch to new replicas, the previous replicas need a quorum too.
         is_needed(broker, members.collect()) || lane.before.contains(&broker)
     };
     let lane = status.lanes.iter().find(needs_broker)?.lane;

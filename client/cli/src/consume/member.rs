@@ -70,7 +70,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
                     None => consumer.commit(),
                 };
             }
-            // Commits the start positions of partitions without records.
+            // Commit even though no record arrived, so that partitions without records get their start positions
+            // committed.
             Ok(None) => _ = consumer.commit(),
             Err(loss @ GroupError { error: Error::RecordsLost { .. }, .. }) => {
                 output.warn(loss.to_string())
@@ -95,8 +96,9 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
             Err(GroupError { error, .. }) => return Err(failure(error)),
         }
         if !command.follow && checked_at.elapsed() >= POLL_INTERVAL {
-            // With `--from end`, the group may have started earlier, so the current end is not its start offset. Its
-            // members commit the actual start offset immediately, so the beginning serves as a placeholder until then.
+            // With `--from end`, the group may have started earlier, so the current end is not the group's start
+            // offset. The members commit the actual start offset immediately, so the beginning serves as a placeholder
+            // until then.
             let start = match command.from.position() {
                 Position::End => Position::Beginning,
                 from => from,
@@ -173,7 +175,7 @@ fn join(
 }
 
 /// Makes the first Ctrl-C set a flag, so that a member can leave its group and a worker can finish its jobs. The second
-/// one terminates the process.
+/// Ctrl-C terminates the process.
 pub fn catch_interrupt() -> std::io::Result<Arc<AtomicBool>> {
     let flag = Arc::default();
     for signal in [SIGINT, SIGTERM] {

@@ -22,7 +22,7 @@ pub struct Spans {
 #[derive(Clone, Copy)]
 struct Span {
     next: u64,
-    /// Exclusive end, or None if unlimited.
+    /// The exclusive end offset, or `None` if there is no limit.
     end: Option<u64>,
     /// The last stable offset, if the command requests records beyond it.
     held_back_at: Option<Offset>,
@@ -52,7 +52,8 @@ impl Spans {
         Ok(spans)
     }
 
-    /// Resolves the positions in additional partitions. Each is read starting at `from`, unless its range is empty.
+    /// Resolves the positions in additional partitions. Each partition is read starting at `from`, unless its range is
+    /// empty.
     pub fn add(
         &mut self,
         context: &Context,
@@ -104,13 +105,13 @@ impl Spans {
         Some((partition, span.next, span.end.unwrap_or(u64::MAX)))
     }
 
-    /// Offset at which to stop, if it is in this batch or before it.
+    /// Returns the offset at which to stop reading, if that offset is within this batch or before it.
     pub fn end_in(&self, batch: &FetchedBatch) -> Option<u64> {
         let first_late = self
             .until_ms
             .and_then(|until| batch.records().find(|record| record.timestamp_ms >= until));
         match self.spans.get(&batch.partition) {
-            // The batch was fetched before the partition was finished.
+            // The partition is already finished. This batch was fetched before that happened.
             None => Some(0),
             Some(span) => first_late.map(|record| record.offset.0).or(span.end),
         }

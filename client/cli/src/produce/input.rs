@@ -11,7 +11,7 @@ use crate::failure::{Exit, Failure, Result};
 /// Maximum line length in bytes. This is the hard frame size limit, so a longer line could not be a record.
 const LINE_BYTES_MAX: u64 = 16 << 20;
 
-/// JSON needs up to six bytes to encode one, as in `\u0000`.
+/// Maximum length of a JSON line. JSON needs up to six bytes to encode one byte, as in `\u0000`.
 const JSON_LINE_BYTES_MAX: u64 = 6 * LINE_BYTES_MAX;
 
 /// Lines of stdin or of a file.

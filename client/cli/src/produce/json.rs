@@ -8,7 +8,7 @@ use crate::failure::{Exit, Failure, Result};
 
 type Object = Map<String, Value>;
 
-/// None is null, which differs from empty.
+/// A key or a value. `None` stands for null, which differs from empty.
 type Bytes = Option<Vec<u8>>;
 
 /// Fields that describe where a record was stored. The copied record gets new values for them.

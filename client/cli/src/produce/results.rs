@@ -20,18 +20,18 @@ pub struct SendResults {
 
 #[derive(Default)]
 pub struct State {
-    /// Lines sent. No more are sent after the first failure.
+    /// Number of lines sent. No more lines are sent after the first failure.
     pub sent: u64,
     /// Number of the last line sent. Blank lines between JSON objects have numbers too.
     pub last_line: u64,
     pub bytes_read: u64,
-    /// All lines have been read.
+    /// Whether all lines have been read.
     pub is_read: bool,
     /// Error that stopped the reading.
     pub stopped: Option<Failure>,
     pub stored: u64,
     pub failed: u64,
-    /// Some records failed with an unknown outcome.
+    /// Whether some records failed with an unknown outcome.
     pub outcome_unknown: bool,
     /// Lowest failed line, and its error.
     pub first_failure: Option<(u64, Error)>,
@@ -44,7 +44,7 @@ pub struct State {
 #[derive(Default)]
 pub struct Place {
     pub records: u64,
-    /// First and last offset. None at durability level `none`.
+    /// The first and last offset. `None` at durability level `none`.
     pub offsets: Option<(u64, u64)>,
 }
 

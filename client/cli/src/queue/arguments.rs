@@ -31,7 +31,7 @@ pub enum QueueCommand {
         /// Skip the records that are already in the topic.
         #[arg(long)]
         from_end: bool,
-        /// Also deliver the jobs that a deleted queue of this name has finished.
+        /// Also deliver the jobs that an earlier, deleted queue of the same name had finished.
         #[arg(long, conflicts_with = "from_end")]
         replay: bool,
     },

@@ -1,11 +1,11 @@
-//! Kills all processes of a job that its worker has lost, because the job will be redelivered and must not run twice
-//! concurrently.
+//! Kills all processes of a job once the worker no longer holds the job, because the job will be redelivered and must
+//! not run twice concurrently.
 //!
 //! A killed worker cannot clean up, so the worker starts a separate guard process and tells it through a pipe which
 //! jobs are running. The pipe closes no matter how the worker exits, and the guard then kills the remaining jobs.
 //!
-//! A job's processes are those in its process group. Programs such as `timeout` and `setsid` leave that group. On Linux
-//! they are found by the job's mark, an environment variable that they inherit.
+//! A job's processes are those in its process group. Programs such as `timeout` and `setsid` leave that group. On
+//! Linux, such processes are found by the job's mark, an environment variable that they inherit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -31,7 +31,7 @@ pub struct Guard {
     run_count: AtomicU64,
 }
 
-/// One run of a job's program. The guard tracks it until it is dropped.
+/// One run of a job's program. The guard tracks the run until this value is dropped.
 pub struct Run<'a> {
     guard: &'a Guard,
     mark: String,
@@ -55,7 +55,7 @@ impl Guard {
         Ok(Self { process: command.spawn()?, worker, run_count: AtomicU64::new(0) })
     }
 
-    /// Marks a command, and gives it its own process group. Call it before the command is started.
+    /// Gives a command the job's mark and its own process group. Call this before the command is started.
     pub fn watch(&self, command: &mut Command) -> Run<'_> {
         let number = self.run_count.fetch_add(1, Ordering::Relaxed);
         let mark = format!("{}-{number}", self.worker);
@@ -67,7 +67,7 @@ impl Guard {
     /// Sends one line. Pipe writes this short are atomic, so the threads need no lock.
     fn tell(&self, mark: &str, event: &str) {
         if let Some(mut pipe) = self.process.stdin.as_ref() {
-            // The worker can continue without its guard.
+            // Ignore a write error, because the worker can continue without its guard.
             _ = pipe.write_all(format!("{mark} {event}\n").as_bytes());
         }
     }
@@ -103,7 +103,8 @@ pub fn serve_if_asked() {
     if std::env::args_os().next().is_none_or(|name| name != GUARD_NAME) {
         return;
     }
-    // A service manager signals all processes, but the worker still finishes its jobs after that.
+    // A service manager signals all processes at once, but the worker keeps running until its jobs finish, so the guard
+    // must survive the signal.
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         _ = signal_hook::flag::register(signal, Arc::default());
     }

@@ -92,7 +92,7 @@ fn create(
     {
         Ok(_) => true,
         Err(error) if error.code() == Some(ErrorCode::TopicExists) => false,
-        // A worker may have permission to create a queue but not its topic.
+        // A user may have permission to create a queue but not its topic, so ignore the denial if the topic exists.
         Err(error)
             if error.code() == Some(ErrorCode::AccessDenied)
                 && admin.describe_topic(&name.topic).is_ok() =>
@@ -103,7 +103,7 @@ fn create(
     };
     let Name { topic, queue, .. } = name;
     let settings = admin.create_queue(config, start).map_err(|error| match is_topic_new {
-        // Do not delete the new topic again, because a producer may already be using it.
+        // Leave the new topic in place, because a producer may already be using it.
         true => failure(error).fix(format!(
             "topic {topic} was created and stays: repeat the command, or use `corelog topic delete {topic}`"
         )),
@@ -119,7 +119,7 @@ fn create(
     output.result(&QueueSettings::of(settings), |settings| settings_text(name, settings))
 }
 
-/// Time allowed for a fetch response. With less, a full queue would look empty.
+/// Minimum time allowed for a fetch response. With less time, a full queue would look empty.
 const WAIT_MIN: Duration = Duration::from_millis(250);
 
 /// Creates the queue if it is missing. The worker would create it too, but a worker retries silently, so an
@@ -206,7 +206,7 @@ fn answer(context: &Context, output: &mut Output, command: Answer) -> Result<()>
     last.map_or(Ok(()), |error| Err(failure(error)))
 }
 
-/// Also prints any caveats about the figures on stderr.
+/// Formats a queue's description, and prints any caveats about the figures on stderr.
 fn description_text(name: &Name, queue: &QueueDescription) -> String {
     let uncounted: u64 = queue.partitions.iter().map(|partition| partition.uncounted).sum();
     if uncounted > 0 {
@@ -231,7 +231,8 @@ fn description_text(name: &Name, queue: &QueueDescription) -> String {
         ));
     }
 
-    // Columns that are 0 in a healthy queue appear only when they are not, so that the table fits a terminal.
+    // Columns that are 0 in a healthy queue appear only if they have a nonzero value, so that the table fits a
+    // terminal.
     let mut fields = vec!["partition waiting delayed leased retrying accepted"];
     let rare = ["rejecting", "rejected", "canceled", "expired", "unreadable"];
     fields.extend(

@@ -161,7 +161,8 @@ fn execute(work: &Work, guard: &Guard, job: &Job) -> io::Result<End> {
 
 /// Starts the program of a job.
 fn spawn(command: &mut Command) -> io::Result<Child> {
-    // This kills at least the program itself, if the guard is killed together with the worker. macOS has no such call.
+    // If the guard is killed together with the worker, the parent-death signal still kills the program itself. macOS
+    // has no such call.
     #[cfg(target_os = "linux")]
     {
         use std::os::unix::process::CommandExt;
@@ -171,8 +172,8 @@ fn spawn(command: &mut Command) -> io::Result<Child> {
         unsafe { command.pre_exec(|| Ok(set_parent_process_death_signal(Some(Signal::KILL))?)) };
     }
 
-    // macOS creates a pipe and marks it close-on-exec in two calls. A program that starts between them would inherit
-    // the stdin of another job, and keep it open.
+    // macOS creates a pipe and marks it close-on-exec in two calls. A program that starts between the two calls would
+    // inherit the stdin of another job, and keep it open.
     static SPAWNING: Mutex<()> = Mutex::new(());
     let _guard = cfg!(target_os = "macos").then(|| SPAWNING.lock());
     command.spawn()
@@ -185,7 +186,8 @@ fn is_set_soon(flag: &AtomicBool) -> bool {
     flag.load(Ordering::Relaxed)
 }
 
-/// Reports when the queue's broker stops responding, and when it is back. The runner itself waits out outages silently.
+/// Reports when the queue's broker stops responding, and when the broker is back. The runner itself waits out outages
+/// silently.
 fn report_outages(admin: &Admin, topic: &str, is_json: bool, has_ended: &Receiver<()>) {
     let mut was_reachable = true;
     while has_ended.recv_timeout(CONTACT_PERIOD) == Err(RecvTimeoutError::Timeout) {

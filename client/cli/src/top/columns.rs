@@ -1,4 +1,4 @@
-//! The table of shards. Columns have fixed widths, so that changing figures do not move them.
+//! The table of shards. Columns have fixed widths, so that changing figures do not shift the layout.
 
 use std::cmp::Reverse;
 
@@ -143,7 +143,7 @@ fn topics_text(shard: &ShardFigures) -> String {
     }
 }
 
-/// A share of at most 100 percent, as a bar of this many cells.
+/// Draws a percentage of at most 100 as a bar that is this many cells wide.
 pub fn bar(percent: u64, cells: usize) -> String {
     let filled = (percent as usize * cells + 50) / 100;
     "■".repeat(filled) + &"·".repeat(cells - filled)

@@ -7,7 +7,7 @@ use crossterm::style::{PrintStyledContent, Stylize};
 use crossterm::terminal::{self, Clear, ClearType, EnterAlternateScreen, LeaveAlternateScreen};
 use crossterm::{execute, queue};
 
-/// Dropping it restores the screen and the terminal modes.
+/// The terminal in full-screen mode. Dropping this value restores the screen and the terminal modes.
 pub struct Terminal {
     shown: Vec<Line>,
 }
@@ -84,7 +84,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // Both fail only if the terminal is gone.
+        // Ignore errors, because both calls fail only if the terminal is gone.
         _ = execute!(io::stdout(), Show, LeaveAlternateScreen);
         _ = terminal::disable_raw_mode();
     }

@@ -11,8 +11,8 @@ use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Config, Connection, ConnectionState, Effect, Effects};
 use crate::{FailedAttempt, Unreachable};
 
-/// Interval between DNS lookups of a name, in ns: the shorter one while addresses are failing, and the longer one
-/// otherwise.
+/// Intervals between DNS lookups of a name, in ns. The shorter interval applies while addresses are failing, and the
+/// longer one otherwise.
 pub(crate) const RESOLVE_NANOS_MIN: u64 = 500 * MILLIS;
 const RESOLVE_NANOS_MAX: u64 = 30_000 * MILLIS;
 
@@ -48,7 +48,7 @@ struct Name {
 /// How a connection reaches a broker of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Route {
-    /// The advertised address, which has never responded.
+    /// The connection uses the advertised address, at which no broker has responded yet.
     Unproven,
     Advertised,
     /// A bootstrap address, for example behind a forwarded port. The hello verifies that the right broker responds.
@@ -249,8 +249,8 @@ impl Context {
     }
 
     /// Whether this advertised address is probably wrong: it has never responded, although its broker still leads a
-    /// partition. If the broker were dead, it would soon lose its leaderships. That does not happen without a quorum,
-    /// so the result is then false.
+    /// partition. If the broker were dead, it would soon lose its leaderships. Leaderships do not move without a
+    /// quorum, so this returns false if there is no quorum.
     fn is_address_doubtful(&self, address: SocketAddr) -> bool {
         let is_there = |connection: &ShardConnection| connection.address == Some(address);
         let has_answered = self.addresses.answered.contains(&address);

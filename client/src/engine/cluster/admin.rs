@@ -24,7 +24,7 @@ pub(crate) struct PendingRequest {
     pub deadline: Monotonic,
     /// The group member or queue worker that gets the reply instead of the driver.
     member: Option<ConsumerId>,
-    /// Topic of a request to a partition's leader, which needs the topic's metadata first.
+    /// The topic, if the request goes to a partition's leader. Such a request needs the topic's metadata first.
     pub topic: Option<usize>,
     /// Whether the request is waiting for its topic's next metadata response, and so is neither queued, in flight nor
     /// delayed.
@@ -106,7 +106,7 @@ impl Requests {
             .collect()
     }
 
-    /// Removes all requests, and returns those that the driver made.
+    /// Removes all requests. Returns the ids of those that came from the driver, not from group members.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = RequestId> {
         std::mem::take(&mut self.pending)
             .into_iter()
@@ -243,8 +243,8 @@ impl Context {
 
         let mut moved = BTreeSet::new();
         for (at, connection) in self.connections.iter_mut().enumerate() {
-            // The broker is unresponsive, so it will not reply to the long queue watches in flight. Move them to the
-            // new leader now instead of waiting for their distant deadlines.
+            // The broker is unresponsive, so it will not reply to the long queue watches in flight. Move those watches
+            // to the new leader now instead of waiting for their distant deadlines.
             if let Some(link) = connection.link.as_mut().filter(|link| link.is_suspect()) {
                 let must_move = |request: &ControlRequest| match *request {
                     ControlRequest::Admin(id) => {
@@ -382,7 +382,7 @@ impl Context {
         }
     }
 
-    /// Whether the refusing broker has left the cluster, and the client may know one that has not.
+    /// Whether the refusing broker has left the cluster, and the client may know another broker that is still a member.
     pub(crate) fn must_ask_another_broker(&self, refusal: &Refusal) -> bool {
         refusal.code == ErrorCode::BrokerRemoved
             && (self.cluster.is_known() || self.addresses.bootstrap.len() > 1)

@@ -4,7 +4,7 @@
 //! then on, each broker has its own connections.
 //!
 //! The client switches to another metadata broker when the current one is lost or unresponsive, or has twice in a row
-//! named a leader that then refused to act as one. The candidates are all brokers in id order, followed by the
+//! named a leader that then refused to act as leader. The candidates are all brokers in id order, followed by the
 //! bootstrap addresses. A standalone broker reports no list, in which case the client uses only the bootstrap
 //! addresses.
 
@@ -29,13 +29,13 @@ const NO_QUORUM_NANOS: u64 = 5_000 * MILLIS;
 
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
-    /// Empty until a broker has reported a cluster.
+    /// The broker list. Empty until a broker has reported a cluster.
     brokers: Brokers,
     /// Id of the cluster that reported the list. Brokers of other clusters are rejected.
     pub id: Option<ClusterId>,
     /// The broker to which topic metadata requests are sent.
     pub metadata_broker: BrokerId,
-    /// When a broker last replied `NoQuorum`, unless another broker has described a topic since.
+    /// When a broker last replied `NoQuorum`. Cleared when another broker describes a topic.
     no_quorum_at: Option<Monotonic>,
 }
 
@@ -84,7 +84,7 @@ impl Context {
         self.cluster.no_quorum_at.is_some_and(|at| self.now < at.after(NO_QUORUM_NANOS))
     }
 
-    /// Replaces an error that is only a symptom of a lost quorum with one that names the cause.
+    /// Replaces an error that is only a symptom of a lost quorum with an error that names the cause.
     pub(crate) fn with_cause(&self, error: Error) -> Error {
         let is_symptom = match &error {
             Error::DeadlineExceeded { .. } | Error::Unreachable(_) => true,
@@ -116,7 +116,8 @@ impl Context {
             return !cluster.is_known();
         }
         if !cluster.is_known() {
-            // A standalone broker reported the epochs of its own logs. The cluster's epochs start lower.
+            // Reset the epochs. The known ones came from a standalone broker's own logs, and the cluster's epochs start
+            // lower.
             topics.partitions.iter_mut().for_each(|partition| partition.epoch = Epoch(0));
         }
         if cluster.id.is_none() {

@@ -1,6 +1,6 @@
 //! Connections to broker shards. A [`ShardConnection`] belongs to one shard of one broker, and tracks everything that
 //! is waiting to be sent there. Its [`Link`] is the current TCP connection. When the link is lost, the
-//! `ShardConnection` remains and gets a new one. `dispatch.rs` drives them.
+//! `ShardConnection` remains and gets a new link. `dispatch.rs` drives the connections.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -35,7 +35,7 @@ const RECONNECT_NANOS_OF_MEMBER: u64 = 250 * MILLIS;
 
 #[derive(Debug)]
 pub(crate) struct ShardConnection {
-    /// 0 means the broker at the current bootstrap address.
+    /// The broker's id. 0 means the broker at the current bootstrap address.
     pub broker: BrokerId,
     pub shard: ShardId,
     /// Address and incarnation from the broker list. If None, the connection uses the bootstrap addresses.
@@ -114,7 +114,7 @@ impl ShardConnection {
         self.link.as_ref().is_some_and(Link::is_suspect)
     }
 
-    /// Whether this admin request is in flight here.
+    /// Whether this admin request is in flight on this connection.
     pub(crate) fn carries_request(&self, request: RequestId) -> bool {
         self.link.as_ref().is_some_and(|link| link.requests.has_admin_request(request))
     }
@@ -139,7 +139,7 @@ impl ShardConnection {
 /// All connections, addressed by a stable index.
 #[derive(Debug)]
 pub(crate) struct Connections {
-    /// One per broker shard that was ever used. Searched linearly, since there are few.
+    /// One connection for each broker shard that was ever used. The list is short, so it is searched linearly.
     list: Vec<ShardConnection>,
     next_link: u64,
     lost_links: u64,
@@ -324,8 +324,8 @@ impl Context {
         self.connections.iter().filter_map(wake).min()
     }
 
-    /// The error to report when no broker could be queried: the reason why a broker rejected the connection, if one
-    /// did, and otherwise `Unreachable`.
+    /// The error to report when no broker could be queried: the reason for the rejection if a broker rejected the
+    /// connection, and otherwise `Unreachable`.
     pub(crate) fn unreachable(&self) -> Error {
         let mut wanted =
             self.connections.iter().filter(|it| it.wants_link() || it.has_met_other_cluster());

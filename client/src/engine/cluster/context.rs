@@ -49,7 +49,7 @@ pub(crate) struct Context {
     pub requests: Requests,
     /// Encoder for the frequent group and queue requests.
     pub encoder: Encoder,
-    /// Smallest frame limit that a broker has announced, bytes.
+    /// The smallest frame limit that a broker has announced, in bytes.
     pub peer_frame_bytes: usize,
 }
 
@@ -89,7 +89,7 @@ impl Context {
         }
     }
 
-    /// Schedules a retry `nanos` from now. Returns its time.
+    /// Schedules a retry `nanos` from now. Returns the time of the retry.
     pub(crate) fn retry_after(&mut self, nanos: u64, retry: Retry) -> Monotonic {
         let at = self.now.after(nanos);
         self.retries.insert((at, retry));
@@ -115,7 +115,7 @@ impl Context {
         wait - self.random.below(wait / 2 + 1)
     }
 
-    /// Index of a topic. Adds the topic if it is new and the name is valid.
+    /// Returns the index of a topic. Adds the topic if it is new and the name is valid.
     pub(crate) fn topic(&mut self, name: &str) -> Result<usize, Error> {
         self.topics.find_or_add(name, &mut self.random)
     }

@@ -25,19 +25,19 @@ const INCOMPLETE_ANSWERS_MAX: u32 = 3;
 #[derive(Debug)]
 pub(crate) struct Topic {
     pub name: Arc<str>,
-    /// Id of the newest topic with this name. None until a broker has described one.
+    /// Id of the newest topic with this name. None until a broker has described the topic.
     id: Option<TopicId>,
     /// Whether the topic exists, according to the last conclusive reply.
     pub is_known: bool,
     /// Current number of partitions.
     pub partition_count: u32,
-    /// The topic refuses records without a key.
+    /// Whether the topic is compacted, and so refuses records without a key.
     pub is_compacted: bool,
     /// Whether this client has sent a delayed record to the topic, in which case brokers have to check the delays in
     /// its batches.
     pub has_delays: bool,
-    /// Indexes of the partitions in [`Topics::partitions`]. Longer than `partition_count` if the topic was recreated
-    /// with fewer.
+    /// Indexes of the partitions in [`Topics::partitions`]. The list is longer than `partition_count` if the topic was
+    /// recreated with fewer partitions.
     pub partitions: Vec<usize>,
     /// Replicas of the topic's lanes.
     pub replicas: BTreeMap<LaneId, Vec<ReplicaPlace>>,
@@ -51,7 +51,7 @@ pub(crate) struct Topic {
 /// The describe request of a topic, with its retries.
 #[derive(Debug, Default)]
 struct Refresh {
-    /// A describe request is in flight or scheduled.
+    /// Whether a describe request is in flight or scheduled.
     is_active: bool,
     /// Number of consecutive replies that required another request.
     attempts: u32,
@@ -62,7 +62,7 @@ struct Refresh {
 /// Whether partitions beyond the known count may still appear.
 #[derive(Debug, Default)]
 struct MissingPartitions {
-    /// Whether a record, reader or request is waiting for such a partition.
+    /// Whether a record, reader or request is waiting for a partition beyond the known count.
     is_awaited: bool,
     /// Number of consecutive replies that lacked the partition.
     incomplete_answers: u32,
@@ -87,7 +87,7 @@ pub(crate) struct Partition {
     pub lane: LaneId,
     /// Newest known epoch of the lane.
     pub epoch: Epoch,
-    /// Whether the lane has a known leader in that epoch.
+    /// Whether the lane has a known leader in the newest known epoch.
     has_leader: bool,
     /// Connection to the leader, or to the last leader if there is none now.
     pub connection: usize,
@@ -96,9 +96,9 @@ pub(crate) struct Partition {
 /// Effect of a description on a partition.
 pub(crate) enum PartitionUpdate {
     Applied {
-        /// A leader was elected since the last description.
+        /// Whether a leader was elected since the last description.
         is_elected: bool,
-        /// The leader is on a different connection, or the partition has a leader again.
+        /// Whether the leader is on a different connection now, or the partition has a leader again.
         is_moved: bool,
     },
     /// The description is neither newer nor older than the known one.
@@ -290,7 +290,8 @@ impl Topics {
         }
         let name: Arc<str> = name.into();
         let topic = self.list.len();
-        // Random, so that clients that start together do not all begin with partition 0.
+        // Pick the first sticky partition at random, so that clients that start together do not all begin with
+        // partition 0.
         let sticky = random.below(1 << 31) as u32;
         self.list.push(Topic::new(Arc::clone(&name), sticky));
         self.by_name.insert(name, topic);
@@ -343,7 +344,7 @@ impl Context {
         }
     }
 
-    /// Called with the cluster id from a broker's hello. If the id has changed, a standalone broker has come back with
+    /// Handles the cluster id from a broker's hello. If the id has changed, a standalone broker has come back with
     /// different data. All topics are then refreshed, because the cached partition ids would refer to the wrong
     /// partitions.
     pub(crate) fn on_cluster_greeted(&mut self, cluster: ClusterId) {
@@ -354,8 +355,8 @@ impl Context {
         }
     }
 
-    /// Schedules another describe request after at least `least_nanos`, to another broker if there is one. No other
-    /// request is sent until then.
+    /// Schedules another describe request after at least `least_nanos`, directed to another broker if there is one. No
+    /// other request is sent until then.
     pub(crate) fn retry_describe(&mut self, topic: usize, least_nanos: u64) {
         let mut wait = least_nanos;
         if self.cluster.is_known() {

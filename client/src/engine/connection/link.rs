@@ -47,14 +47,15 @@ pub(crate) struct Link {
     pub liveness: Liveness,
     pub state: LinkState,
     pub login: LinkLogin,
-    /// From the broker's hello.
+    /// The result of the login, as reported in the broker's hello.
     pub session: Session,
     /// Deadline for the TCP connection and the hello.
     pub handshake_deadline: Monotonic,
-    /// Time of the last frame from the broker, or part of one; initially the start of the connection.
+    /// Time at which a frame, or part of a frame, last arrived from the broker. Initially the time at which the
+    /// connection started.
     last_contact: Monotonic,
-    /// Time of the last sign that the link is slow rather than stuck. It restarts the timeouts of all requests, because
-    /// on a slow link they are queued behind the bytes in transit.
+    /// Time of the last sign that the link is slow rather than stuck. Such a sign restarts the timeouts of all
+    /// requests, because on a slow link they are queued behind the bytes in transit.
     progress_at: Monotonic,
     /// Cluster id from the broker's hello.
     pub cluster: Option<ClusterId>,
@@ -78,7 +79,7 @@ pub(crate) struct Link {
 /// A batch of level `none`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UnansweredBatch {
-    /// Where it ends in the outgoing stream.
+    /// Position in the outgoing stream at which the batch ends.
     pub end: u64,
     /// Index of the partition.
     pub partition: usize,
@@ -226,7 +227,7 @@ impl Link {
         Some(due.max(last).after(suspect_nanos))
     }
 
-    /// Suspects the link if the time has come. Returns whether it did.
+    /// Marks the link as suspected if that is due. Returns whether the link was marked.
     pub(crate) fn suspect_if_due(
         &mut self,
         now: Monotonic,

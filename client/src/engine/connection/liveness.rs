@@ -22,7 +22,8 @@ pub(crate) struct Liveness {
     periods: u32,
     /// No second link is opened before `periods` has reached this number.
     slow_periods: u32,
-    /// The scheduled timer. Received bytes do not move it, so a busy link never makes the driver set a new one.
+    /// The time of the scheduled timer. Received bytes do not move the timer, so a busy link never makes the driver set
+    /// a new one.
     check_at: Option<Monotonic>,
 }
 

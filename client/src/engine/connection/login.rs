@@ -18,7 +18,8 @@ use crate::Refusal;
 use crate::engine::Credentials;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// Every user created with Corelog's own tools supports this mechanism, and it is the faster one.
+/// The SCRAM mechanism that the client uses. Every user created with Corelog's own tools supports it, and it is the
+/// faster of the two SCRAM mechanisms.
 const SCRAM: scram::Mechanism = scram::Mechanism::Sha256;
 
 /// Minimum and maximum interval between checks for a newer token, in ns.
@@ -31,7 +32,8 @@ pub(crate) struct Authenticator {
     credentials: Option<Credentials>,
     /// Number of SCRAM exchanges started so far, which makes each nonce unique.
     exchanges: u64,
-    /// Result of the last PBKDF2, which takes milliseconds. All brokers have the same salt.
+    /// The cached result of the last PBKDF2, which takes milliseconds to compute. All brokers have the same salt, so
+    /// all links can use the result.
     salted_password: Option<SaltedPassword>,
 }
 
@@ -63,7 +65,8 @@ impl fmt::Debug for Renewal {
 }
 
 impl Renewal {
-    /// Checks more often as expiry approaches, because some issuers renew a token only shortly before it expires.
+    /// Schedules the next check for a newer token. Checks become more frequent as expiry approaches, because some
+    /// issuers renew a token only shortly before it expires.
     fn plan_poll(&mut self, now: Monotonic) {
         let quarter = self.expires_at.since(now) / 4;
         self.poll_at = Some(now.after(quarter.clamp(TOKEN_POLL_NANOS_MIN, TOKEN_POLL_NANOS_MAX)));
@@ -130,7 +133,7 @@ impl Authenticator {
         self.salted_password = Some(salted_password);
     }
 
-    /// Returns the credentials for a `Reauthenticate`, if the session is due for one and there is a newer token.
+    /// Returns the credentials for a `Reauthenticate`, if the session is due for renewal and there is a newer token.
     pub(crate) fn newer_token(&self, login: &mut LinkLogin, now: Monotonic) -> Option<Vec<u8>> {
         let Some(Credentials::Token(source)) = &self.credentials else { return None };
         let LinkLogin::Token(renewal) = login else { return None };
@@ -148,7 +151,7 @@ impl Authenticator {
         None
     }
 
-    /// Begins the login of a link. Returns its state, and the credentials for its hello.
+    /// Begins the login of a link. Returns the login state, and the credentials for the link's hello.
     pub(crate) fn begin(&mut self, now: Monotonic) -> Result<(LinkLogin, Vec<u8>), String> {
         match &self.credentials {
             None => Ok((LinkLogin::None, Vec::new())),

@@ -13,7 +13,7 @@ use crate::engine::{ConsumerId, RequestId};
 pub(crate) enum ControlRequest {
     /// Describes a topic: its partitions and their leaders.
     Describe(usize),
-    /// Resolves the start position of an assignment, for this generation of it.
+    /// Resolves the start position for the given generation of an assignment.
     ResolveOffset(AssignmentId, u64),
     Admin(RequestId),
 }
@@ -27,7 +27,7 @@ pub(crate) enum Request {
     Produce(ProduceRequest),
     Fetch(FetchRequest),
     Watch,
-    /// Sent to another broker instead, or no longer needed. The reply is ignored.
+    /// The request was sent to another broker instead, or is no longer needed. The reply is ignored.
     Superseded,
 }
 
@@ -212,8 +212,8 @@ impl RequestTable {
 #[derive(Debug)]
 pub(crate) struct FetchRequest {
     pub consumer: ConsumerId,
-    /// Exactly the items in the request on the wire. Private, because the reply is validated against it, so it must
-    /// never change.
+    /// The exact items that the request listed on the wire. The field is private because the reply is validated against
+    /// these items, so they must never change.
     requested: Vec<FetchItem>,
     /// Assignments that are only waiting for this fetch to complete (see `consumer/backlog.rs`). The reply has nothing
     /// for them.

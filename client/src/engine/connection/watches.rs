@@ -11,7 +11,7 @@ use crate::engine::step::time::{MILLIS, Monotonic};
 /// Maximum wait of a watch request. The replies show that the broker is alive.
 const WAIT_MS: u32 = 500;
 
-/// Maximum number of requests in flight. The broker replies to each as soon as the next one arrives.
+/// Maximum number of requests in flight. The broker replies to each request as soon as the next one arrives.
 const REQUESTS_MAX: usize = 4;
 
 /// After a refusal, the consumers use long polls for this time.
@@ -19,7 +19,7 @@ const PAUSE_NANOS: u64 = 2_000 * MILLIS;
 
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
-    /// `None` if the broker does not support watches.
+    /// The time from which watches may be used. `None` if the broker does not support watches.
     usable_from: Option<Monotonic>,
     /// The assignments that wait for each partition. Some may have ended or moved since.
     waiting: BTreeMap<PartitionId, Vec<FetchItem>>,
@@ -69,7 +69,7 @@ impl Watches {
         }
 
         // Drop obsolete entries from the front. We only need to know whether any assignment is still waiting, so stop
-        // at the first one that is.
+        // at the first waiting assignment.
         while let Some(first) = self.waiting.first_entry()
             && !first.get().iter().any(&is_current)
         {

@@ -24,8 +24,8 @@ use crate::engine::step::ids::AssignmentId;
 /// them.
 ///
 /// After compaction, some or all offsets of a batch may have no record. Reading still continues at `end_offset`. The
-/// offsets of transaction markers and aborted records have no record either. They extend the preceding batch, or form a
-/// batch without records.
+/// offsets of transaction markers and aborted records have no record either. Those offsets extend the preceding batch,
+/// or form a batch without records.
 #[derive(Clone)]
 pub struct FetchedBatch {
     /// The assignment that fetched the batch.
@@ -63,7 +63,7 @@ pub struct FetchedRecord<'a> {
     pub timestamp_ms: i64,
     /// The key, or None if the record has no key.
     pub key: Option<&'a [u8]>,
-    /// None is null, which differs from an empty value.
+    /// The value. `None` stands for null, which differs from an empty value.
     pub value: Option<&'a [u8]>,
     /// Headers, in the order in which the producer gave them.
     pub headers: Headers<'a>,
@@ -118,7 +118,8 @@ impl FetchedBatch {
         self.is_packed
     }
 
-    /// Whether both are the same part of the same fetch. Markers may have extended one of them since it was cloned.
+    /// Whether both batches are the same part of the same fetch. Markers may have extended one of the batches since it
+    /// was cloned.
     pub(crate) fn is_copy_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.buffer, &other.buffer)
             && self.range == other.range
@@ -144,7 +145,7 @@ impl FetchedBatch {
         let Ok(view) = BatchView::check_header(self.as_bytes()) else { return 0 };
         let header = view.header();
         let is_dense = header.record_count == header.offsets;
-        // Only the engine's counters see a batch that is still compressed. An upper bound is enough for them.
+        // Only the engine's counters see a batch that is still compressed. An upper bound is enough for those counters.
         if is_dense || self.first_offset == self.base_offset || self.is_packed {
             let skipped = self.first_offset.0.saturating_sub(self.base_offset.0);
             let offsets = u64::from(header.offsets).saturating_sub(skipped);
@@ -155,7 +156,8 @@ impl FetchedBatch {
 
     /// Records from [`first_offset`](Self::first_offset) on, without copying.
     pub fn records(&self) -> impl Iterator<Item = FetchedRecord<'_>> {
-        // Validated when fetched or decompressed, so neither the view nor a record fails here.
+        // The batch was validated when it was fetched or decompressed, so neither creating the view nor decoding a
+        // record can fail here.
         let records = BatchView::check_header(self.as_bytes()).ok().map(|view| view.records());
         let (base, first) = (self.base_offset, self.first_offset);
         records
@@ -206,7 +208,7 @@ fn must_hide(
 }
 
 /// Validates the entries in `range` of the template's buffer. Passes the batches from offset `next` on to `keep`, and
-/// advances `next`. On an error, the valid batches before it have been passed on.
+/// advances `next`. On an error, the valid batches before the invalid one have been passed on.
 pub(crate) fn accept_entries(
     template: &mut FetchedBatch,
     isolation: Isolation,
@@ -249,7 +251,8 @@ pub(crate) fn accept_entries(
         let Some(after) = base.0.checked_add(count).map(Offset) else {
             return Err(corrupt("offset overflow"));
         };
-        // The first entry may begin before the requested offset. Compaction leaves gaps before any entry.
+        // The first entry may begin before the requested offset. Compaction may also leave a hole in the offsets before
+        // any entry.
         let follows = *next < after && (is_first || *next <= base);
         if !follows {
             return Err(Error::NotDense { expected: *next, found: base });

@@ -53,7 +53,7 @@ impl Position {
 #[derive(Debug)]
 pub(crate) struct Assignment {
     pub consumer: ConsumerId,
-    /// None: the name is invalid.
+    /// Index of the topic. `None` if the topic name is invalid.
     pub topic: Option<usize>,
     pub name: Arc<str>,
     pub partition: u32,
@@ -89,7 +89,7 @@ pub(crate) struct Buffer {
     batches: VecDeque<FetchedBatch>,
     pub bytes: usize,
     pub error: Option<Error>,
-    /// The assignment is listed in `readable` of its consumer.
+    /// Whether the assignment is in its consumer's `readable` list.
     pub is_listed: bool,
 }
 
@@ -127,7 +127,7 @@ impl Buffer {
         self.batches.front().map(|batch| batch.first_offset)
     }
 
-    /// Drops all batches, and returns their bytes.
+    /// Drops all batches, and returns their total size in bytes.
     pub(crate) fn clear(&mut self) -> usize {
         self.batches.clear();
         std::mem::take(&mut self.bytes)
@@ -307,7 +307,7 @@ impl Consumers {
         at.state().unresolved()
     }
 
-    /// Encodes the offset query of an assignment. Returns false if it is no longer needed.
+    /// Encodes the offset query of an assignment. Returns false if the query is no longer needed.
     pub(crate) fn encode_offset_query(
         &self,
         topics: &Topics,

@@ -18,9 +18,9 @@ impl Consumers {
     /// Makes the partitions of a completed fetch wait for a larger fetch that is still in flight, if both fetches are
     /// reading a backlog of small batches.
     ///
-    /// When the larger fetch completes, the partitions of both are scheduled together, so the next fetch contains them
-    /// all. Each merge at least doubles the size of the fetch that a waiting partition belongs to, so a partition waits
-    /// like this only a few times.
+    /// When the larger fetch completes, the partitions of both are scheduled together, so the next fetch contains all
+    /// of those partitions. Each merge at least doubles the size of the fetch that a waiting partition belongs to, so a
+    /// partition waits like this only a few times.
     pub(super) fn merge_backlogs(
         &mut self,
         cx: &mut Context,

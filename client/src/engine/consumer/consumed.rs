@@ -86,7 +86,7 @@ impl ConsumedRecord {
     /// All fields, borrowed.
     #[must_use]
     pub fn get(&self) -> FetchedRecord<'_> {
-        // Validated when fetched or decompressed, so the record exists.
+        // The batch was validated when it was fetched or decompressed, so the record exists.
         let view = BatchView::check_header(self.batch.as_bytes());
         let record = view.and_then(|view| view.next_record(&mut self.cursor.clone()));
         record.ok().flatten().map_or_else(
@@ -97,7 +97,7 @@ impl ConsumedRecord {
 }
 
 impl BatchRecords {
-    /// Offset at which reading continues. After compaction the next record may have a higher one.
+    /// Offset at which reading continues. After compaction the next record may have a higher offset.
     #[must_use]
     pub const fn offset(&self) -> Offset {
         self.offset

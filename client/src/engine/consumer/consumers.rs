@@ -24,19 +24,21 @@ use crate::engine::{ConsumerConfig, ConsumerId, Effect, Effects};
 pub enum Fetched {
     /// The next records of one assignment.
     Batch(FetchedBatch),
-    /// An error in one assignment, which stops until a seek or until it is unassigned. After [`Error::Unreachable`], it
-    /// resumes automatically.
+    /// An error in one assignment, which stops until a seek or until it is unassigned. After [`Error::Unreachable`],
+    /// the assignment resumes automatically.
     Error { assignment: AssignmentId, topic: Arc<str>, partition: u32, error: Error },
 }
 
-/// One fetch may return up to this fraction of the budget: an eighth, while few fetches are in flight.
+/// Minimum number of parts into which the fetch budget is divided. While few fetches are in flight, one fetch may
+/// therefore return up to an eighth of the budget.
 const BUDGET_PARTS: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct Consumer {
     pub config: ConsumerConfig,
     pub assignment_count: usize,
-    /// Budget in use, bytes: fetched and not yet taken, and reserved for fetches in flight.
+    /// Bytes of the budget that are in use: batches that were fetched but not yet taken, plus reservations for fetches
+    /// in flight.
     pub used: usize,
     reserved: usize,
     /// Number of fetches in flight.
@@ -49,7 +51,7 @@ pub(crate) struct Consumer {
     /// Consecutive checks that found a partition unreachable.
     pub outage_checks: u64,
     pub unpacking: Unpacking,
-    /// The user has dropped the consumer. Its slot is reused once no fetch is in flight.
+    /// Whether the user has dropped the consumer. The consumer's slot is reused once no fetch is in flight.
     is_ended: bool,
 }
 
@@ -70,7 +72,7 @@ impl Consumer {
         }
     }
 
-    /// Free budget, bytes.
+    /// The free budget, in bytes.
     fn room(&self) -> usize {
         self.config.ahead_bytes_max.saturating_sub(self.used + self.reserved)
     }
@@ -124,7 +126,7 @@ pub(crate) struct Consumers {
 /// Assignments of one topic's partitions.
 #[derive(Debug, Default)]
 pub(crate) struct TopicReaders {
-    /// Sorted by partition.
+    /// All assignments of the topic, sorted by partition.
     pub all: BTreeSet<(u32, AssignmentId)>,
     /// Assignments that wait for the topic's metadata.
     pub waiting: Vec<AssignmentId>,
@@ -154,8 +156,8 @@ impl IndexMut<ConsumerId> for Consumers {
 
 impl Consumers {
     pub(crate) fn create(&mut self, mut config: ConsumerConfig) -> ConsumerId {
-        // A fetch limited to 0 bytes would never make progress. One that waits for 0 bytes would return immediately,
-        // causing a busy loop.
+        // A fetch limited to 0 bytes would never make progress. A fetch that waits for 0 bytes would return
+        // immediately, causing a busy loop.
         config.ahead_bytes_max = config.ahead_bytes_max.max(1);
         config.partition_bytes_max = config.partition_bytes_max.max(1);
         config.bytes_min = config.bytes_min.max(1);
@@ -307,8 +309,8 @@ impl Consumers {
         }
     }
 
-    /// Resumes assignments that wait for budget, if there is some. Drops the batches of paused assignments if that is
-    /// needed.
+    /// Resumes the assignments that wait for budget, if budget is available. Drops the batches of paused assignments if
+    /// necessary to free budget.
     pub(crate) fn resume_starved(&mut self, cx: &mut Context, consumer: ConsumerId) {
         if self[consumer].starved.is_empty() {
             return;
@@ -326,7 +328,7 @@ impl Consumers {
         }
     }
 
-    /// Drops the fetched batches of paused partitions, to free budget. They are fetched again after the pause.
+    /// Drops the fetched batches of paused partitions, to free budget. The batches are fetched again after the pause.
     fn drop_paused(&mut self, consumer: ConsumerId) {
         let consumer = &mut self.list[consumer.0 as usize];
         for id in &consumer.paused {

@@ -1,8 +1,8 @@
 //! Prefetching, within each consumer's fetch budget. An assignment is in at most one valid fetch at a time.
 //!
-//! Replies can arrive out of order, and compaction leaves gaps in the offsets, so a reply's entries cannot show that it
-//! is stale. A reply is therefore accepted for an assignment only if the assignment is still at the generation and
-//! offset of that exact request. `accept.rs` then validates the entries.
+//! Replies can arrive out of order, and compaction leaves holes in the offsets, so a reply's entries cannot show
+//! whether the reply is stale. A reply is therefore accepted for an assignment only if the assignment is still at the
+//! generation and offset of that exact request. `accept.rs` then validates the entries.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -57,7 +57,7 @@ const REPLY_CONTROL_BYTES: usize = 64 << 10;
 /// Assignments that are fetched together.
 struct FetchGroup {
     consumer: ConsumerId,
-    /// Whether they are fetched from a follower.
+    /// Whether the assignments are fetched from a follower.
     any_replica: bool,
     items: Vec<FetchItem>,
     partitions: Vec<FetchPartition>,
@@ -140,7 +140,8 @@ impl Consumers {
             }
             let Some(bytes_max) = self.reserve_budget(cx, &group) else { continue };
             let FetchGroup { consumer, any_replica, items, partitions, skipped } = group;
-            // Skipped assignments need a separate fetch, so shorten this one's wait to let them be sent soon.
+            // Skipped assignments need a separate fetch, so shorten the current fetch's wait so that the separate fetch
+            // can be sent soon.
             let turns = (1 + skipped as u32).max(if is_brief { 8 } else { 1 });
             let config = &self[consumer].config;
             // With watches, a fetch does not need to wait for data. A long poll would only delay the next fetch when a
@@ -204,8 +205,8 @@ impl Consumers {
             }
             let partition = at.partition_in(&cx.topics).filter(|_| !at.is_paused).map(|it| it.id);
             if partition.is_some_and(|partition| !ids.insert(partition)) {
-                // Two assignments of the same partition: a fetch may name it only once, so the second one waits for
-                // the next fetch.
+                // Two assignments read the same partition. A fetch may name a partition only once, so the second
+                // assignment waits for the next fetch.
                 skipped.push(id);
                 continue;
             }
@@ -223,7 +224,8 @@ impl Consumers {
         group
     }
 
-    /// Reserves budget for a fetch. Returns None if there is no budget, in which case the assignments wait for it.
+    /// Reserves budget for a fetch. Returns None if there is no budget, in which case the assignments wait until budget
+    /// is freed.
     fn reserve_budget(&mut self, cx: &mut Context, group: &FetchGroup) -> Option<usize> {
         let frame_bytes_max = cx.config.frame_bytes_max.saturating_sub(REPLY_CONTROL_BYTES).max(1);
         let consumer = &mut self[group.consumer];
@@ -290,7 +292,7 @@ impl Consumers {
             if self.awaits_reply(item) {
                 let is_follower =
                     self.assignments.get(&id).is_some_and(|at| at.follower_fetch.is_active);
-                // An exceeded quota is not the follower's fault, and the leader would enforce the same one.
+                // An exceeded quota is not the follower's fault, and the leader would enforce the same quota.
                 match is_follower && refusal.code != ErrorCode::QuotaExceeded {
                     true => self.on_follower_refused(cx, id, refusal.code),
                     false => self.on_read_refused(cx, id, refusal.clone(), hint, effects),
@@ -326,8 +328,8 @@ impl Consumers {
         let outcome = self.accept_reply(cx, fetch.requested(), frame, effects);
         self.merge_backlogs(cx, connection, fetch);
 
-        // A broker fills its reply in request order, so the partitions after the last one with records go first next
-        // time.
+        // A broker fills its reply in request order, so start the next fetch with the partitions that follow the last
+        // one that got records.
         let has_records = |item: &FetchItem| {
             self.assignments
                 .get(&item.assignment)
@@ -371,7 +373,7 @@ impl Consumers {
             }
         };
         // Partitions may be returned in any order or be missing, since the broker collects them from several shards.
-        // Usually each one is next in the list.
+        // Usually they arrive in request order.
         let mut requested: VecDeque<&FetchItem> = items.iter().collect();
         for fetched in &reply.partitions {
             let found = requested.iter().position(|item| item.id == fetched.partition);

@@ -17,7 +17,7 @@ use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// How long a consumer stays with the leader after a fallback, in ns. Jitter shortens it by up to a quarter.
+/// How long a consumer stays with the leader after a fallback, in ns. Jitter shortens this time by up to a quarter.
 const LEADER_ONLY_NANOS: u64 = 5_000 * MILLIS;
 
 /// Maximum time that a follower behind the partition's known end may go without progress, in ns.
@@ -32,7 +32,8 @@ pub(crate) struct FollowerFetch {
     not_before: Monotonic,
     /// Highest known end of the partition, from its leader or a follower.
     known_end: Offset,
-    /// Last time at which the follower returned data or was caught up. Starts with the first fetch from it.
+    /// The last time at which the follower returned data or was caught up. Initially the time of the first fetch from
+    /// the follower.
     last_progress: Monotonic,
 }
 
@@ -45,7 +46,7 @@ impl FollowerFetch {
         self.is_active = is_follower;
     }
 
-    /// Whether a replica with this end lacks records that another one has.
+    /// Whether a replica with this end offset lacks records that another replica has.
     pub(crate) fn is_behind(&self, end: Offset) -> bool {
         end < self.known_end
     }
@@ -58,7 +59,7 @@ impl FollowerFetch {
 
 impl Consumers {
     /// Chooses the replica for an assignment's next fetches: the closest follower, else the leader. Returns the
-    /// connection to it, or None if the partition has no leader.
+    /// connection to that replica, or None if the partition has no leader.
     pub(crate) fn select_source(&mut self, cx: &mut Context, id: AssignmentId) -> Option<usize> {
         let source = self.source(cx, self.assignments.get(&id)?);
         let at = self.assignments.get_mut(&id)?;

@@ -8,7 +8,7 @@ use crate::engine::Effects;
 use crate::engine::cluster::context::Context;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// Number of checks per delivery timeout. An outage is reported if all of them detect it.
+/// Number of checks per delivery timeout. An outage is reported if every check detects it.
 const CHECKS: u64 = 8;
 
 impl Consumers {

@@ -11,10 +11,10 @@ use crate::Error;
 /// Where the batches of one consumer are decompressed.
 #[derive(Debug, Default)]
 pub(crate) enum Unpacking {
-    /// Within the step that takes them.
+    /// Batches are decompressed within the step that takes them.
     #[default]
     InStep,
-    /// By the driver, which has nothing to do now.
+    /// Batches are decompressed by the driver, and no batch is waiting for that now.
     Idle,
     Wanted(FetchedBatch),
     Done(Box<Unpacked>),

@@ -1,5 +1,5 @@
 //! A consumer with many partitions has the broker watch those that it has read to the end, and fetches only the ones
-//! that change. A long poll would have to list them all again for each record.
+//! that change. A long poll would have to list all partitions again for each record.
 //!
 //! This costs an extra round trip per record, so a consumer with few partitions keeps using long polls. A watched
 //! assignment counts as `State::Fetching`, so a seek or a new leader cancels its wait just as it cancels a fetch.
@@ -17,7 +17,8 @@ use crate::engine::step::time::MILLIS;
 use crate::engine::{ConsumerId, Effects, Isolation};
 
 impl Consumers {
-    /// Whether a consumer uses watches on this connection. Only a long poll can wait for a minimum number of bytes.
+    /// Whether a consumer uses watches on this connection. A consumer that waits for a minimum number of bytes does
+    /// not, because only a long poll can do that.
     pub(super) fn uses_watches(
         &self,
         cx: &Context,
@@ -30,7 +31,8 @@ impl Consumers {
             && link.is_some_and(|link| link.watches.are_usable(cx.now))
     }
 
-    /// Watches a partition instead of fetching it again, if this result has brought the assignment to its end.
+    /// Watches a partition instead of fetching it again, if this result has brought the assignment to the end of the
+    /// partition.
     pub(super) fn watch_if_finished(
         &mut self,
         cx: &mut Context,
@@ -100,7 +102,8 @@ impl Consumers {
         Ok(())
     }
 
-    /// Schedules the assignments for a fetch, unless they have moved on.
+    /// Ends the watches of these assignments and schedules a fetch for each, unless its generation has changed in the
+    /// meantime.
     pub(crate) fn end_watches(&mut self, cx: &mut Context, items: &[FetchItem]) {
         for item in items {
             if let Some(at) = self.assignments.get_mut(&item.assignment)

@@ -25,7 +25,7 @@ impl<T> Engine<T> {
     pub(crate) fn pump_all(&mut self, effects: &mut Effects<T>) {
         self.advance_members(effects);
         let mut connection = 0;
-        // Pumping may add connections.
+        // Check the length on each iteration, because `pump` may add connections.
         while connection < self.context.connections.len() {
             self.pump(connection, effects);
             connection += 1;
@@ -222,8 +222,8 @@ impl<T> Engine<T> {
         let requests = &mut link.requests;
         let in_flight = requests.get(header.correlation).ok_or("answer without a request")?;
         if in_flight.end > link.sent {
-            // Drivers always report `Sent` before they report the reply, so the broker cannot have received the whole
-            // request yet.
+            // Drivers always report `Sent` before they report the reply. `Sent` has not covered the whole request yet,
+            // so the broker cannot have received it.
             return Err("answer before its request was sent");
         }
         let refusal = match header.kind {
@@ -331,8 +331,8 @@ impl<T> Engine<T> {
     }
 
     /// Handles a refused hello. Possible reasons: another broker has this address now, the broker was removed from the
-    /// cluster, it has too many connections, or there is no common protocol version. Another broker may know the new
-    /// address. A refused login is final, since all brokers have the same users.
+    /// cluster, the broker has too many connections, or there is no common protocol version. Another broker may know
+    /// the new address. A refused login is final, since all brokers have the same users.
     fn on_rejected(&mut self, connection: usize, refusal: Refusal, effects: &mut Effects<T>) {
         let at = &mut self.context.connections[connection];
         if matches!(at.route, Route::Fallback(_)) && refusal.code == ErrorCode::WrongCluster {
@@ -420,7 +420,7 @@ impl<T> Engine<T> {
             }
         };
         if outcome.is_err() {
-            // Sent again over the next link.
+            // Requeue the request, so that it is sent again over the next link.
             self.context.connections[connection].control_requests.push_back(request);
         }
         outcome
@@ -430,7 +430,8 @@ impl<T> Engine<T> {
         if let Some(connection) = self.context.connections.find_link(id) {
             self.context.note_link_failure(connection, cause);
             if self.context.connections[connection].second.is_some() {
-                // The broker closes a replaced link, and the close may arrive before its reply on the second link.
+                // The broker closes a replaced link, and the close may arrive before the broker's reply on the second
+                // link.
                 self.query_batches_in_flight(connection);
             }
             self.on_link_lost(connection, effects);

@@ -9,13 +9,14 @@ use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::{Credentials, Effects, Engine, LinkId};
 
 impl<T> Engine<T> {
-    /// Supplies the PBKDF2 result for the engine's password, which saves a few milliseconds on the first login. It is
-    /// ignored if a broker specifies a different salt or iteration count.
+    /// Supplies the PBKDF2 result for the engine's password, which saves a few milliseconds on the first login. The
+    /// result is ignored if a broker specifies a different salt or iteration count.
     pub fn set_salted_password(&mut self, salted_password: SaltedPassword) {
         self.context.authenticator.set_salted_password(salted_password);
     }
 
-    /// Replaces the credentials for future logins, for example after a rotation. They must belong to the same user.
+    /// Replaces the credentials for future logins, for example after a rotation. The new credentials must belong to the
+    /// same user.
     pub fn set_credentials(&mut self, credentials: Credentials) {
         self.context.authenticator.set_credentials(credentials);
     }
@@ -58,15 +59,15 @@ impl<T> Engine<T> {
         self.on_closed(id, cause, effects);
     }
 
-    /// Closes a link during its handshake, and fails everything that is waiting for it, because another attempt would
-    /// fail the same way.
+    /// Closes a link during its handshake, and fails everything that is waiting for the link, because another attempt
+    /// would fail the same way.
     pub(crate) fn fail_connection(
         &mut self,
         connection: usize,
         error: Error,
         effects: &mut Effects<T>,
     ) {
-        // Take these first, because closing would move them to the next broker.
+        // Take the waiting requests first, because closing the link would move them to the next broker.
         let requests = std::mem::take(&mut self.context.connections[connection].control_requests);
         self.close_link(connection, effects);
         for request in requests {

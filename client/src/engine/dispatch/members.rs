@@ -54,7 +54,8 @@ impl<T> Engine<T> {
         self.members.len() + self.workers.len()
     }
 
-    /// Makes all members leave and all workers drain. Returns one request for each, which completes when it is done.
+    /// Makes all members leave and all workers drain. Returns one request per member or worker, which completes when
+    /// that member has left or that worker has drained.
     pub fn dismiss_members(
         &mut self,
         now: Now,

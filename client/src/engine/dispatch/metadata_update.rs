@@ -34,7 +34,7 @@ impl<T> Engine<T> {
                     return Err("description of another topic");
                 }
                 // The refresh remains active while the metadata is applied. Otherwise each partition without a leader
-                // would request it again immediately.
+                // would request the metadata again immediately.
                 match self.on_topic_info(connection, topic, &info, effects) {
                     true => self.finish_refresh(topic),
                     false => self.context.retry_describe(topic, 0),
@@ -245,8 +245,8 @@ impl<T> Producer<T> {
         true
     }
 
-    /// Fails the records of partitions that the topic no longer has, since it was recreated with fewer. Their queues
-    /// remain, with their producer sequences.
+    /// Fails the records of partitions that the topic no longer has, because the topic was recreated with fewer
+    /// partitions. The removed partitions' queues remain, with their producer sequences.
     fn fail_removed_partitions(
         &mut self,
         cx: &mut Context,

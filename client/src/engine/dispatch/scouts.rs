@@ -86,7 +86,7 @@ impl<T> Engine<T> {
     }
 
     /// Called when a scout has received its last reply. The scout may be idle or deleted while other topics are still
-    /// waiting for a leader, so one of those takes over in each lane.
+    /// waiting for a leader, so one of those topics becomes the scout in each lane.
     pub(super) fn replace_scout(&mut self) {
         let mut covered = self.context.scouted_lanes();
         let requested = self.context.requests.partitions();

@@ -19,8 +19,8 @@ use crate::engine::connection::wire;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{Effect, Effects, Engine, LinkId};
 
-/// Correlation id of pings. Pings are kept out of the request table, so that a pong does not count as a reply: it shows
-/// that the connection works, but not that the broker is still the leader.
+/// Correlation id of pings. Pings are kept out of the request table, so that a pong does not count as a reply. A pong
+/// shows that the connection works, but not that the broker is still the leader.
 pub(crate) const PING: u64 = u64::MAX;
 
 /// Maximum handshake timeout for a second link, in periods. Up to this limit, the timeout equals the duration of the
@@ -65,8 +65,8 @@ impl Context {
             self.ping(connection, effects);
         } else {
             self.addresses.resolve_soon();
-            // An admin change may be queued here until the pong arrives. It has not been sent yet, so it can safely go
-            // to another broker.
+            // An admin change may be queued here until the pong arrives. The change has not been sent yet, so it can
+            // safely go to another broker.
             let holds_requests =
                 at.broker == self.cluster.metadata_broker && !at.control_requests.is_empty();
             if at.second.is_none() && link.liveness.may_replace() {
@@ -145,7 +145,7 @@ impl Context {
         }
     }
 
-    /// Abandons the second link. The next period of silence opens another one.
+    /// Abandons the second link. The next period of silence opens a new second link.
     pub(crate) fn fail_second<T>(
         &mut self,
         connection: usize,
@@ -168,7 +168,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Handles the reply to a second link's hello. If the broker accepts the link, it replaces the first one.
+    /// Handles the reply to a second link's hello. If the broker accepts the link, the second link replaces the first.
     pub(crate) fn on_second_received(
         &mut self,
         id: LinkId,

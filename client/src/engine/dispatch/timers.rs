@@ -112,7 +112,7 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Next deadline that still has unfinished records. Drops obsolete ones before it.
+    /// Next deadline that still has unfinished records. Drops any obsolete deadlines that precede it.
     fn next_deadline(&mut self) -> Option<(Monotonic, Due)> {
         while let Some((at, due)) = self.deadlines.first() {
             if !self.is_obsolete(at, due) {

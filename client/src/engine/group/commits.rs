@@ -13,8 +13,8 @@ use crate::engine::{
     AdminReply, AdminRequest, AssignmentId, Effect, Monotonic, Position, RequestId,
 };
 
-/// Maximum bytes of offsets in one request, which must fit a broker's smallest frame limit, and the size of one offset
-/// without its text.
+/// Maximum size of the offsets in one request, which must fit a broker's smallest frame limit. `OFFSET_BYTES` is the
+/// size of one offset without its text.
 const COMMIT_BYTES_MAX: usize = 48 << 10;
 const OFFSET_BYTES: usize = 72;
 
@@ -27,11 +27,13 @@ pub(super) struct Committer {
     /// Pending commit calls from the application, each with its `ticket` and its deadline. A call completes when all
     /// offsets up to its ticket are committed.
     calls: VecDeque<(RequestId, u64, Monotonic)>,
-    /// Calls whose offset is waiting to be checked against the partition's end, keyed by the request for that end.
+    /// Calls whose offset is waiting to be checked against the partition's end, keyed by the request that queries the
+    /// end offset.
     unchecked: BTreeMap<RequestId, UncheckedCall>,
 }
 
-/// A commit of an offset that the member has not reached. If it were beyond the end, the group would skip future records.
+/// A call that commits an offset that the member has not reached. The offset must be checked first, because the group
+/// would skip future records if the offset were beyond the partition's end.
 #[derive(Debug)]
 struct UncheckedCall {
     call: RequestId,
@@ -210,8 +212,8 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Starts an automatic commit if one is due, and completes the calls that are done or have timed out. Returns when
-    /// this is next needed.
+    /// Starts an automatic commit if one is due, and completes the calls that are done or have timed out. Returns the
+    /// time at which this method must run again.
     pub(super) fn advance_commits(&mut self) -> Option<Monotonic> {
         let now = self.cx.now;
         self.keep_resolved_starts();

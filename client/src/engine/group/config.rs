@@ -21,9 +21,9 @@ pub struct GroupConfig {
     pub group: String,
     /// The topics to read. Topics and partitions that are created later are picked up.
     pub subscription: Subscription,
-    /// Makes the member static. If it closes or crashes, and rejoins under this name within the session timeout, it
-    /// gets its partitions back immediately. A predecessor that is still running loses them, and from then on gets only
-    /// `FencedInstance`. At most 249 bytes. Default none.
+    /// Makes the member static. If the member closes or crashes, and rejoins under this name within the session
+    /// timeout, it gets its partitions back immediately. A predecessor that is still running loses those partitions,
+    /// and from then on gets only `FencedInstance`. At most 249 bytes. Default none.
     pub instance: Option<String>,
     /// Where to start in a partition without a committed offset. Default: the beginning.
     ///
@@ -56,10 +56,10 @@ pub struct GroupConfig {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Commits {
-    /// At this interval, before a partition is released, and when the member leaves. Each partition is committed up to its
-    /// first record that is not [done](crate::group::Received::done).
+    /// Commits at this interval, before a partition is released, and when the member leaves. Each partition is
+    /// committed up to its first record that is not [done](crate::group::Received::done).
     Every(Duration),
-    /// Only when the application commits explicitly. Required for transactions.
+    /// Commits only when the application asks explicitly. This mode is required for transactions.
     Manual,
 }
 

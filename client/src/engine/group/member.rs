@@ -23,7 +23,7 @@ use crate::engine::{
 use crate::{Error, ErrorCode, Refusal};
 
 /// How long a revoked partition waits for the records that the application holds, in ns. The wait is bounded because
-/// the application may hold them until more arrive.
+/// the application may hold those records until more records arrive.
 const FINISHING_NANOS_MAX: u64 = 5_000_000_000;
 
 const FENCED: &str =
@@ -38,16 +38,16 @@ pub(crate) struct MemberState {
     pub(super) missing_topics: MissingTopics,
     /// The partitions that the member has not released, keyed by reader.
     pub(super) owned: BTreeMap<AssignmentId, Owned>,
-    /// Returned before any further record.
+    /// Rebalance events and errors, which are returned to the application before any further record.
     notices: VecDeque<Result<Rebalance, GroupError>>,
     /// Batch that is being returned record by record.
     current: Option<BatchRecords>,
     pub(super) in_progress: InProgress,
-    /// Since when the application has been processing without asking for more.
+    /// The time since which the application has been processing without asking for more records.
     pub(super) busy_since: Option<Monotonic>,
 }
 
-/// The last event returned to the application. The application's next call marks it as finished.
+/// The last event returned to the application. The application's next call marks the event as finished.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) enum InProgress {
     #[default]
@@ -64,8 +64,8 @@ pub(super) struct Owned {
     pub stage: Stage,
     /// The position at which reading started, or of the last seek.
     pub start: Position,
-    /// Offset after the last record that was returned since `start` was set. Before the first record, and if `start` is
-    /// the end or a time, this is the offset that it resolved to.
+    /// Offset after the last record that was returned since `start` was set. If no record has been returned yet and
+    /// `start` is the end or a time, this is the offset that `start` resolved to.
     pub returned: Option<Offset>,
     /// The value of `returned` before the last seek, capped at the seek's target offset. Commits use it until a record
     /// is returned from the new position.
@@ -78,7 +78,8 @@ pub(super) struct Owned {
     /// Whether `start` is the group's first position in the partition, in which case it is committed as soon as it is
     /// resolved.
     pub commits_start: bool,
-    /// Records of the partition that the group has lost to retention or a trim. Every commit carries this number.
+    /// Number of the partition's records that the group has lost to retention or a trim. Every commit carries this
+    /// number.
     pub lost: u64,
 }
 
@@ -88,11 +89,11 @@ pub(super) enum Stage {
     /// A broker did not know the partition, or received a corrupted fetch. After the next heartbeat, the partition is
     /// either revoked or read again.
     Unknown,
-    /// Waits until the application has handled the revocation.
+    /// The partition is waiting for the application to handle the revocation.
     Revoking,
-    /// Waits for the records that the application holds, at most until this time.
+    /// The partition is waiting for the records that the application holds, at most until this time.
     Finishing(Monotonic),
-    /// Waits for its last commit.
+    /// The partition is waiting for its last commit.
     Releasing,
 }
 
@@ -158,7 +159,8 @@ impl<T> Member<'_, T> {
                 member.state.current = None;
                 let records = member.take()?.into_iter();
                 if records.len() == 0 {
-                    // Only compacted offsets, markers or aborted records: there is nothing to process.
+                    // The batch covers only compacted offsets, markers or aborted records, so there is nothing to
+                    // process.
                     member.on_returned(
                         records.batch().assignment,
                         records.offset(),
@@ -293,7 +295,7 @@ impl<T> Member<'_, T> {
     }
 
     /// Returns the unread remainder of the current batch to its reader, so that pauses, seeks and unassignment apply to
-    /// it.
+    /// the remainder too.
     fn give_back(&mut self) {
         if let Some(records) = self.state.current.take().filter(|it| it.len() > 0) {
             self.consumers.give_back(self.cx, records.into_batch(), self.effects);
@@ -421,8 +423,8 @@ impl<T> Member<'_, T> {
         self.stop_reading();
         self.fail_commits(error);
         self.state.in_progress = InProgress::Nothing;
-        // Drop pending revocations. If the application handled one after the member has rejoined, it would release a
-        // partition that the new session owns.
+        // Drop pending revocations. If the application handled such a revocation after the member has rejoined, that
+        // would release a partition that the new session owns.
         self.state.notices.retain(|it| !matches!(it, Ok(Rebalance::Revoked(_))));
         self.state.owned.values().for_each(|owned| self.state.claims.on_given_up(owned));
         let lost = std::mem::take(&mut self.state.owned).into_values();

@@ -37,7 +37,7 @@ impl<T> Member<'_, T> {
         }
     }
 
-    /// Ignores replies to other requests.
+    /// Handles the reply to a describe request for a missing topic. Ignores replies to other requests.
     pub(super) fn on_topic_described(
         &mut self,
         request: RequestId,

@@ -38,7 +38,7 @@ pub struct TopicPartition {
     pub partition: u32,
 }
 
-/// A change to a member's partitions. Partitions that it does not list are read without interruption.
+/// A change to a member's partitions. Partitions that the change does not list are read without interruption.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Rebalance {
@@ -51,15 +51,15 @@ pub enum Rebalance {
 }
 
 /// A member error. The member stays usable, and keeps trying to reach its group. Only a refusal with `FencedInstance`
-/// is fatal, and every later call returns it too.
+/// is fatal, and every later call returns that error too.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct GroupError {
     /// Name of the group.
     pub group: Arc<str>,
-    /// The partition that could not be read. If its data or position is at fault, it stops until the next seek. An
-    /// out-of-range position is handled as [`ConsumerConfig::out_of_range`](crate::ConsumerConfig::out_of_range)
-    /// specifies.
+    /// The partition that could not be read. If its data or position is at fault, reading the partition stops until the
+    /// next seek. An out-of-range position is handled as
+    /// [`ConsumerConfig::out_of_range`](crate::ConsumerConfig::out_of_range) specifies.
     pub partition: Option<TopicPartition>,
     /// The cause.
     pub error: Error,

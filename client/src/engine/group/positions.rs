@@ -20,8 +20,8 @@ impl Beginning {
         Self { at_ms: reply.began_ms, first_new_partition: reply.first_new_partition }
     }
 
-    /// Translates the configured start into a position that is the same for every member, no matter when it gets the
-    /// partition.
+    /// Translates the configured start into a position that is the same for every member, no matter when the member
+    /// gets the partition.
     pub fn start_in(self, partition: PartitionId, configured: Position) -> Position {
         match configured {
             Position::End | Position::Offset(_) if partition >= self.first_new_partition => {

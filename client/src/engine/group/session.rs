@@ -18,7 +18,7 @@ use crate::{Error, ErrorCode};
 
 /// Timeout for one request, in ns. The next attempt goes to whichever coordinator is known by then.
 const ATTEMPT_NANOS_MAX: u64 = 3_500 * MILLIS;
-/// Lower bound of `processing_max`, ns. An idle member wakes up once per this interval.
+/// Lower bound on `processing_max`, in ns. An idle member wakes up once per `processing_max` interval.
 const PROCESSING_NANOS_MIN: u64 = 10 * MILLIS;
 
 #[derive(Debug)]
@@ -26,14 +26,15 @@ pub(super) struct Session {
     pub id: String,
     /// The member's id before it rejoined. Empty during its first session.
     previous_id: String,
-    /// The leave request for a stalled or rejoining member's previous id, until it gets a reply. It is sent before all
-    /// other requests.
+    /// The leave request for the previous id of a stalled or rejoining member. The request is kept until it gets a
+    /// reply, and is sent before all other requests.
     stalled_leave: Option<GroupHeartbeat>,
     pub epoch: i32,
     pub life: Life,
     /// The calls that are waiting for the member to leave.
     leave_calls: Vec<RequestId>,
-    /// The coordinator keeps the member at least until then, unless an operator or a successor with its instance id removes it.
+    /// The coordinator keeps the member at least until this time, unless the member is removed by an operator or by a
+    /// successor with the same instance id.
     pub valid_until: Monotonic,
     /// Longest session timeout that a coordinator has reported, in ns.
     timeout: Option<u64>,
@@ -94,7 +95,7 @@ impl Session {
     }
 }
 
-/// The client's name, for readability, followed by a random number.
+/// Generates a member id: the client's name, for readability, followed by a random number.
 fn new_id(cx: &mut Context) -> String {
     format!("{:.48}-{:016x}", cx.config.client_name, cx.random.next_u64())
 }
@@ -266,7 +267,7 @@ impl<T> Member<'_, T> {
         }
         let leave = GroupHeartbeat { epoch: GroupHeartbeat::LEAVE, ..self.state.heartbeat() };
         self.state.session.stalled_leave = Some(leave);
-        // A reply to a request from the old session must not reach the new one.
+        // A reply to a request from the old session must not reach the new session.
         self.state.session.in_flight = None;
         self.restart_session(&Error::DeadlineExceeded { sent: true });
         self.advance();
@@ -281,7 +282,7 @@ impl<T> Member<'_, T> {
         self.lose_partitions(cause);
     }
 
-    /// Sends a request that is not for the coordinator, and so does not wait for the one in flight.
+    /// Sends a request that is not for the coordinator, and so does not wait for the coordinator request in flight.
     pub(super) fn ask_aside(&mut self, request: AdminRequest) -> RequestId {
         let deadline = self.cx.now.after(self.cx.config.request_nanos_max);
         self.cx.request(Some(self.id), request, deadline, self.effects)
@@ -378,7 +379,7 @@ impl<T> Member<'_, T> {
             now.after(self.cx.redirect_nanos(session.failures).max(self.cx.crowd_nanos()));
         session.failures = session.failures.saturating_add(1);
         let code = if let Error::Refused(refusal) = &error { Some(refusal.code) } else { None };
-        // Requests are checked before they are sent, so a malformed one was damaged in transit.
+        // Requests are checked before they are sent, so a request that is refused as malformed was damaged in transit.
         let is_login_failure = matches!(error, Error::Tls { .. } | Error::Login { .. });
         let is_temporary = !is_login_failure
             && code.is_none_or(|it| {
@@ -399,8 +400,8 @@ impl<T> Member<'_, T> {
                 session.life = Life::Fenced;
                 self.effects.push(Effect::Readable { consumer: self.id });
             }
-            // A stalled member leaves only after its commits. Fail them instead of retrying, so that its partitions can
-            // go to other members.
+            // A stalled member leaves only after its commits. Fail the commits instead of retrying them, so that the
+            // member's partitions can go to other members.
             (_, Life::Stalled(_)) => self.fail_commits(&error),
             (Some(StaleMemberEpoch), _) => session.heartbeat_at = now,
             _ if !is_temporary => {

@@ -1,5 +1,5 @@
-//! Tracks the records that the application has received but not finished. A commit never advances past the first of
-//! them in a partition.
+//! Tracks the records that the application has received but not finished. A commit never advances past a partition's
+//! first unfinished record.
 //!
 //! A record is held while the application has it, and is then either marked done or dropped. A dropped record stays
 //! unfinished until it is returned again, or until the application skips it with a seek or `commit_offset`.
@@ -46,8 +46,8 @@ impl Owned {
         Some(Error::NotDone { topic, partition, offset })
     }
 
-    /// A seek to before the dropped records redelivers those that still exist. A seek past them skips them
-    /// deliberately.
+    /// Updates the range of dropped records for a seek. A seek to before the dropped records redelivers those that
+    /// still exist, and a seek past them skips them deliberately. In both cases the range is cleared.
     pub(super) fn forget_dropped_for_seek(&mut self, position: Position) {
         self.unfinished.dropped = self.dropped().filter(|dropped| match position {
             Position::Beginning | Position::End => false,

@@ -36,8 +36,8 @@ pub(crate) struct Batch<T> {
     pub state: BatchState,
     /// Error of the last refused attempt.
     pub refusal: Option<Error>,
-    /// The sequence that the broker uses to deduplicate the batch, set on the first send. None at level `none`, because
-    /// such batches are never resent.
+    /// The sequence that the broker uses to deduplicate the batch, set on the first send. It is `None` at level `none`,
+    /// because such batches are never resent.
     pub sequence: Option<BatchSequence>,
     pub earlier: EarlierSequences,
     /// Whether an earlier attempt may have been appended, because its reply was lost or left the outcome open.
@@ -64,16 +64,16 @@ pub(crate) enum Body {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BatchState {
     Waiting,
-    /// Sent; `end` is where the batch ends in the connection's outgoing byte stream.
+    /// The batch has been sent. `end` is where the batch ends in the connection's outgoing byte stream.
     Sent {
         end: u64,
     },
-    /// To be resent after a backoff, in ns.
+    /// The batch was refused, and will be resent after a backoff, given in ns.
     Refused {
         error: Error,
         retry_nanos: u64,
     },
-    /// Reported as failed at the deadline. The reply is still outstanding.
+    /// The batch was reported as failed at its deadline. The reply is still outstanding.
     Expired,
 }
 

@@ -1,5 +1,5 @@
-//! Delivery deadlines, earliest first. Most batches finish long before their deadline. Their entries are removed
-//! lazily: they remain until up to half of the list may be obsolete, and are then removed together.
+//! Delivery deadlines, earliest first. Most batches finish long before their deadline. The entries of finished batches
+//! are removed lazily: they remain until up to half of the list may be obsolete, and are then removed together.
 //!
 //! A batch therefore costs one push and two lookups. The list has at most twice as many entries as the records in
 //! flight need, plus 64.
@@ -12,7 +12,7 @@ use crate::engine::step::time::Monotonic;
 /// Number of new entries that are always allowed before pruning.
 const OBSOLETE_MIN: usize = 64;
 
-/// What a delivery deadline applies to. On a tie, the oldest batch comes first.
+/// The batch or pending record that a delivery deadline applies to. On a tie, the oldest batch comes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Due {
     Batch {
@@ -26,7 +26,7 @@ pub(crate) enum Due {
 
 #[derive(Debug, Default)]
 pub(crate) struct Deadlines {
-    /// Entries are mostly pushed in time order, which requires no moves in the heap.
+    /// The deadlines, earliest first. Entries are mostly pushed in time order, which requires no moves in the heap.
     by_time: BinaryHeap<Reverse<(Monotonic, Due)>>,
     /// Number of entries after the last pruning.
     kept_last: usize,

@@ -25,7 +25,7 @@ impl<T> Producer<T> {
         (is_unsent && !batch.outcome_unknown).then_some(queue.connection)
     }
 
-    /// Fails the records of a batch whose deadline has passed. There must be at least one.
+    /// Fails the expired records of a batch. At least one record must have expired.
     pub(crate) fn expire_records(
         &mut self,
         cx: &mut Context,
@@ -59,7 +59,8 @@ impl<T> Producer<T> {
     /// The error for an expired record of this batch. Returns None if all its records have already been reported as
     /// failed.
     fn deadline_error(&self, cx: &Context, at: usize, batch: &Batch<T>) -> Option<Error> {
-        // The error blames the broker only if the partition has a leader, and the link to it has really failed.
+        // The error blames the broker only if the partition has a leader, and the link to that leader has really
+        // failed.
         let is_unreachable = cx.topics.partitions[at].leader().is_some() && {
             let connection = &cx.connections[self.queues[at].connection];
             !connection.is_open() && !connection.was_closed_for_deadline

@@ -6,7 +6,8 @@ use crate::engine::FlushId;
 
 #[derive(Debug)]
 pub(crate) struct Flushes {
-    /// Intervals between flushes, from the oldest unfinished flush to the next one, which is not requested yet.
+    /// The intervals between flushes, from the oldest unfinished flush up to the next flush, which has not been
+    /// requested yet.
     intervals: VecDeque<Interval>,
 }
 

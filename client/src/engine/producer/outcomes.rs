@@ -56,7 +56,7 @@ impl<T> Producer<T> {
         self.reschedule_queue(cx, at);
     }
 
-    /// Called when a batch of level `none` has been fully written to the socket, which completes it.
+    /// Called when a batch of level `none` has been fully written to the socket, which completes the batch.
     pub(crate) fn on_written(
         &mut self,
         cx: &mut Context,
@@ -87,8 +87,8 @@ impl<T> Producer<T> {
         // The refusing broker's own metadata may be out of date, so the client relies only on the refresh that is
         // requested below.
         let is_stale = means_stale_metadata(code, has_peers);
-        // The batch may have been appended, on this leader or its successor. The next leader recognizes it by its
-        // producer sequence, so sending it again is safe.
+        // The batch may have been appended, on this leader or its successor. The next leader recognizes the batch by
+        // its producer sequence, so sending it again is safe.
         let is_outcome_unknown = batch.sequence.is_some()
             && matches!(code, ErrorCode::OutcomeUnknown | ErrorCode::StorageFailed);
         let is_gap = matches!(
@@ -113,7 +113,7 @@ impl<T> Producer<T> {
             // Sequences have no gaps, so all later batches are missing too.
             queue.query_through = queue.query_through.min(id - 1);
             self.lose_answer(cx, at, id, effects);
-            // Store the refusal in the batch, so that `send_batch` knows that the broker does not have it.
+            // Store the refusal in the batch, so that `send_batch` knows that the broker does not have the batch.
             self.queues[at].on_refused(id, Error::Refused(refusal), 0);
             return self.reschedule_queue(cx, at);
         }
@@ -137,7 +137,7 @@ impl<T> Producer<T> {
             _ => RETRY_NANOS,
         };
         let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
-        // This client builds only valid frames.
+        // This client builds only valid frames, so `Malformed` means that the frame was damaged in transit.
         let is_damaged_in_transit = code == ErrorCode::Malformed;
         let is_retriable = is_outcome_unknown
             || code.is_definite() && (code.may_retry() || is_stale || is_damaged_in_transit);
@@ -234,8 +234,8 @@ impl<T> Producer<T> {
         self.reschedule_queue(cx, at);
     }
 
-    /// Resends a batch whose reply was lost. The broker deduplicates it if it appended the first attempt. A batch
-    /// without a sequence fails instead, as does one that was already reported at its deadline.
+    /// Resends a batch whose reply was lost. If the first attempt was appended, the broker deduplicates the batch. A
+    /// batch without a sequence fails instead, as does a batch that was already reported as failed at its deadline.
     fn lose_answer(&mut self, cx: &mut Context, at: usize, id: u64, effects: &mut Effects<T>) {
         let queue = &mut self.queues[at];
         let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
@@ -278,7 +278,7 @@ impl<T> Producer<T> {
         self.memory_used -= batch.bytes;
         self.pool.return_body(batch.body);
         if batch.state == BatchState::Expired {
-            // The failure was reported at the deadline.
+            // The failure was already reported at the batch's deadline.
             return;
         }
         let Batch { mut tokens, kind, accepted_at, record_deadlines, record_count, .. } = batch;
@@ -323,7 +323,7 @@ impl<T> Producer<T> {
             effects.push(delivered(0, tokens));
         } else {
             // Records that expired in flight were stored too, but have already been reported as failed. Their offsets
-            // leave gaps, so report each run of consecutive remaining records separately.
+            // leave holes, so report each run of consecutive remaining records separately.
             let mut rest = tokens.drain(..);
             for (position, count) in record_deadlines.runs() {
                 effects.push(delivered(position, rest.by_ref().take(count).collect()));

@@ -15,7 +15,8 @@ use crate::{Error, Record};
 
 type Bytes = Option<Box<[u8]>>;
 
-/// A record that waits for its topic's metadata. Owned, since its batch is not known yet.
+/// A record that waits for its topic's metadata. The record's data is an owned copy, because its batch is not known
+/// yet.
 #[derive(Debug)]
 pub(crate) struct Pending<T> {
     partition: Option<u32>,
@@ -109,7 +110,7 @@ impl<T> Producer<T> {
             }
         }
         // A flush may have been requested while these records were waiting for metadata. Their batches did not exist
-        // then, so close them now on behalf of that flush.
+        // then, so close the batches now on behalf of that flush.
         let current = self.flushes.next();
         for at in cx.topics[topic].partitions.clone() {
             if let Some(batch) = self.queues[at].waiting.back_mut()

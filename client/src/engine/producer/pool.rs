@@ -26,7 +26,7 @@ pub(crate) const RECORDS_PER_BATCH: u32 = 1 << 16;
 #[derive(Debug)]
 pub(crate) struct BatchPool<T> {
     batch_bytes_max: usize,
-    /// Boxed, since builders move between the pool and batches.
+    /// The builders are boxed, because they move between the pool and batches.
     #[allow(clippy::vec_box)]
     builders: Vec<Box<Builder>>,
     buffers: Vec<Arc<Vec<u8>>>,
@@ -122,8 +122,8 @@ impl<T> BatchPool<T> {
         match body {
             Body::Built(bytes) => {
                 if let Some(ProducerSequence { producer, epoch, sequence }) = sequence {
-                    // The driver may still be sending the bytes with their previous sequence; `make_mut` then copies
-                    // them.
+                    // The driver may still be sending the bytes with their previous sequence; in that case `make_mut`
+                    // copies the bytes.
                     set_producer(Arc::<Vec<u8>>::make_mut(bytes), producer, epoch, sequence);
                 }
                 Arc::clone(bytes)

@@ -57,10 +57,11 @@ pub(crate) struct Producer<T> {
 /// The connections that may have something to send after a record was accepted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Sendable {
-    /// The record was added to a batch that is waiting for a reply, or for a timer that is already set.
+    /// No connection has anything to send. The record was added to a batch that is waiting for a reply, or for a timer
+    /// that is already set.
     Nothing,
     On(usize),
-    /// Any connection, since metadata was requested.
+    /// Any connection may have something to send, because metadata was requested.
     Anywhere,
 }
 
@@ -128,7 +129,8 @@ impl<T> Producer<T> {
             return Err((Error::InvalidRecord("larger than the largest frame, 16 MiB"), token));
         }
         let cost = bytes + BATCH_HEADER_BYTES + BATCH_OVERHEAD_BYTES;
-        // One record is always accepted, or a small budget would refuse it forever.
+        // Always accept a record if no memory is in use. Otherwise a record larger than the budget would be refused
+        // forever.
         if self.memory_used > 0 && self.memory_used + cost > cx.config.producer.memory_bytes_max {
             return Err((Error::Full, token));
         }
@@ -223,8 +225,8 @@ impl<T> Producer<T> {
             }
             (None, Some(key)) => partition_of_key(key, count),
             (None, None) => {
-                // Move on after a full batch, even if the next batch could start in the same partition immediately.
-                // Otherwise, a fast sender would never leave the partition.
+                // Move to another partition after a full batch, even if the next batch could start in the same
+                // partition immediately. Otherwise, a fast sender would never leave the partition.
                 let has_room = |number: u32| {
                     let last = self.queues[topic.partitions[number as usize]].waiting.back();
                     last.is_some_and(|batch| batch.has_room(bytes))
@@ -387,7 +389,7 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Sends batches from a connection's ready queues while its window has space.
+    /// Sends batches from a connection's ready queues while the connection's window has space.
     pub(crate) fn send_batches(
         &mut self,
         cx: &mut Context,
@@ -429,7 +431,7 @@ impl<T> Producer<T> {
             }
             let Some(batch) = queue.waiting.pop_front() else { continue };
             if queue.waiting.is_empty() {
-                // The batching timer would now wake the driver for nothing.
+                // Cancel the batching timer, which would now wake the driver for nothing.
                 cx.retries.remove(&(batch.gather_until, Retry::Partition(at)));
             }
             self.send_batch(cx, at, batch, frame_bytes_max, effects);
@@ -473,7 +475,7 @@ impl<T> Producer<T> {
         if let Some(error) = batch.refusal.take_if(has_code(ErrorCode::KeyRequired)) {
             return self.fail_keyless(cx, at, batch, &bytes, error, effects);
         }
-        // Halving the batch finds the records that are at fault.
+        // Split the batch in half, so that repeated refusals isolate the records that are at fault.
         for code in [ErrorCode::BatchTooLarge, ErrorCode::InvalidTimestamp] {
             if let Some(error) = batch.refusal.take_if(has_code(code)) {
                 return self.split_or_fail(cx, at, batch, &bytes, error, effects);

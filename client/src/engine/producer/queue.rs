@@ -27,7 +27,7 @@ pub(crate) struct Queue<T> {
     pub connection: usize,
     pub waiting: VecDeque<Batch<T>>,
     pub in_flight: VecDeque<Batch<T>>,
-    /// The queue is listed in `ready` of its connection.
+    /// Whether the queue is in its connection's `ready` list.
     pub is_ready: bool,
     /// Earliest time of the next send, after a refusal.
     pub not_before: Monotonic,
@@ -35,8 +35,8 @@ pub(crate) struct Queue<T> {
     pub one_at_a_time: bool,
     pub redirects: Redirects,
     /// Id of the last batch sent on this connection without requesting a reply (level `none`), 0 if none. The broker
-    /// may not have read it yet, so batches on another connection could overtake it. Reset when a later batch is
-    /// acknowledged.
+    /// may not have read that batch yet, so batches on another connection could overtake it. Reset when a later batch
+    /// is acknowledged.
     pub unconfirmed: u64,
     /// Id of the last batch that was in flight on a silent connection, 0 if none. See [`Self::must_query`].
     pub query_through: u64,
@@ -123,9 +123,9 @@ impl<T> Queue<T> {
             || self.in_flight.iter().any(|batch| !self.is_current(batch))
     }
 
-    /// Whether sending the batch now preserves ordering. No earlier unacknowledged batch may end up after it in the
-    /// log. Sending it must also not push the oldest unacknowledged batch out of the few that the broker remembers for
-    /// deduplication.
+    /// Whether sending the batch now preserves ordering. No earlier unacknowledged batch may end up after this batch in
+    /// the log. Nor may this batch push the oldest unacknowledged batch out of the few batches that the broker
+    /// remembers for deduplication.
     fn keeps_order(&self, batch: &Batch<T>) -> bool {
         if !self.must_query(batch) && self.in_flight.iter().any(|it| self.must_query(it)) {
             return false;
@@ -143,7 +143,7 @@ impl<T> Queue<T> {
         batch.sequence.is_some() || oldest.is_none_or(|it| self.sequencer.has_room_after(it))
     }
 
-    /// Whether the broker must be asked if it has the batch before the records are resent.
+    /// Whether the client must ask the broker if it already has the batch, before resending the records.
     pub(crate) fn must_query(&self, batch: &Batch<T>) -> bool {
         batch.id <= self.query_through && batch.outcome_unknown
     }
@@ -187,7 +187,7 @@ impl<T> Queue<T> {
 
     /// Removes and returns a batch in flight.
     pub(crate) fn take(&mut self, id: u64) -> Option<Batch<T>> {
-        // Replies usually arrive in order, so this is the first one.
+        // Replies usually arrive in order, so the batch is usually first in the list.
         let at = self.in_flight.iter().position(|batch| batch.id == id)?;
         self.in_flight.remove(at)
     }
@@ -199,8 +199,8 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Returns all batches in flight to `waiting`, in order, if every one is refused. Call after each change of
-    /// `in_flight`.
+    /// Returns all batches in flight to `waiting`, in order, if all of them were refused. Call this after each change
+    /// to `in_flight`.
     pub(crate) fn requeue_refused(&mut self, now: Monotonic) {
         if !self.in_flight.iter().all(Batch::is_refused) {
             return;

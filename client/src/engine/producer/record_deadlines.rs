@@ -11,8 +11,8 @@ pub(crate) struct Timing {
     pub has_own_deadline: bool,
 }
 
-/// Has one entry for each token in its batch, in the same order. Stays empty until the batch gets a record with an
-/// explicit deadline, so other batches have no per-record cost.
+/// The per-record deadlines of a batch, with one entry for each of the batch's tokens, in the same order. The list
+/// stays empty until the batch gets a record with an explicit deadline, so other batches have no per-record cost.
 #[derive(Debug, Default)]
 pub(crate) struct RecordDeadlines {
     entries: Vec<Entry>,

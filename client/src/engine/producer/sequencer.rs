@@ -75,7 +75,7 @@ impl EarlierSequences {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Sequencer {
-    /// [`ProducerId::NONE`] until the first batch needs an id.
+    /// The producer id. It is [`ProducerId::NONE`] until the first batch needs an id.
     producer: ProducerId,
     epoch: u16,
     /// Sequence number for the next record that does not have one yet.
@@ -119,7 +119,7 @@ impl Sequencer {
         }
     }
 
-    /// Gives a batch the sequence from `sequence_for`, if it does not have that one yet.
+    /// Gives a batch the sequence from `sequence_for`, unless the batch already has that sequence.
     pub(crate) fn assign<T>(&mut self, batch: &mut Batch<T>, current: ProducerSequence) {
         let old = batch.sequence.map(|it| it.current);
         if old != Some(current) {
@@ -144,7 +144,7 @@ impl Sequencer {
     pub(crate) fn remember_epoch<T>(&self, batch: &mut Batch<T>) {
         let Some(BatchSequence { current, .. }) = batch.sequence else { return };
         // If the batch was not sent in this epoch, record a sequence that no batch has used, so that the leader cannot
-        // mistake it for a duplicate.
+        // mistake the batch for a duplicate.
         let unused =
             ProducerSequence { producer: self.producer, epoch: self.epoch, sequence: self.next };
         batch.earlier.oldest_first.push(if self.is_current(current) { current } else { unused });

@@ -1,5 +1,5 @@
-//! Builds new batches from one that a broker does not accept, so that no record fails because of the other records in
-//! its batch.
+//! Builds new batches from a batch that a broker does not accept, so that no record fails because of the other records
+//! in its batch.
 //!
 //! A batch may be too large for its leader, because it was filled before the client knew the broker's or the topic's
 //! limit. A batch is also rebuilt if its topic is compacted and some of its records have no key, or if some of its
@@ -53,7 +53,7 @@ impl<T> Producer<T> {
             has_key.push(record.key.is_some());
             record.key.is_some()
         });
-        // If all records have a key, the broker is wrong, and would refuse them again.
+        // If all records have a key, the broker's refusal is wrong, and the broker would refuse the same records again.
         let Some(parts) = parts.filter(|_| has_key.contains(&false)) else {
             return self.conclude(cx, at, batch, Err(error), effects);
         };
@@ -116,8 +116,8 @@ impl<T> Producer<T> {
 }
 
 /// Returns builders for the first `count` records of a batch and for the rest, each with the index of its first record.
-/// A timestamp that is too far from the first one in its part starts an additional part. Only records that are kept are
-/// copied and counted.
+/// A timestamp that is too far from the first timestamp in its part starts an additional part. Only records that are
+/// kept are copied and counted.
 fn split(
     batch: &[u8],
     count: u32,

@@ -18,11 +18,11 @@ use crate::{Error, Refusal};
 pub enum AdminRequest {
     /// A message for any broker. If it has a `timeout_ms`, the engine sets that to the time until the deadline.
     Call(AdminCall),
-    /// The identity under which a broker serves this client now.
+    /// Asks for the identity under which a broker currently serves this client.
     Session,
-    /// Names, partitions and replicas of all topics.
+    /// Lists the names, partitions and replicas of all topics.
     ListTopics,
-    /// First and last offsets of a partition, and the offset of `at`.
+    /// Queries the first and last offsets of a partition, and the offset of `at`.
     Offsets { topic: String, partition: u32, at: Position },
     /// Deletes the records of a partition below an offset.
     DeleteRecords { topic: String, partition: u32, before: Offset },
@@ -78,15 +78,15 @@ pub struct PartitionOffsets {
     pub stable_end: Offset,
     /// Offset of the requested position. The end is the high watermark.
     pub found: Offset,
-    /// Number of offsets from the position to the end. For a position given as an offset, it excludes deleted records,
-    /// as well as markers and aborted records near the position. It is therefore 0 for a consumer that has nothing left
-    /// to read.
+    /// Number of offsets from the position to the end. For a position given as an offset, the count excludes deleted
+    /// records, as well as markers and aborted records near the position. The backlog is therefore 0 for a consumer
+    /// that has nothing left to read.
     pub backlog: u64,
-    /// For a position by offset or by append time: how long ago the first record from there on was appended, by the leader's
-    /// clock. `None` for other positions, and if there is no readable record.
+    /// How long ago the first record at or after the position was appended, by the leader's clock. Set only for a
+    /// position given as an offset or an append time, and only if there is a readable record.
     pub age: Option<Duration>,
-    /// For a position given as a timestamp: the timestamp of the record found, in ms since the Unix epoch. `None` for
-    /// other positions, and if there is no readable record.
+    /// The timestamp of the record that was found, in ms since the Unix epoch. Set only for a position given as a
+    /// timestamp, and only if there is a readable record.
     pub timestamp_ms: Option<i64>,
 }
 

@@ -23,9 +23,9 @@ pub struct Config {
     pub client_name: String,
     /// Credentials with which each connection logs in. Default none.
     pub credentials: Option<Credentials>,
-    /// For the admin port: the address of the browser for which this client acts. Default none.
+    /// The address of the browser for which this client acts. Meant for the admin port. Default none.
     pub on_behalf_of: Option<IpAddr>,
-    /// For tests: every connection asks for this shard, which forwards requests for other shards.
+    /// Makes every connection ask for this shard, which then forwards the requests for other shards. Meant for tests.
     pub insist_on_shard: Option<ShardId>,
     /// Maximum size in bytes of a frame from the broker, including the control part and the payload. Default 16 MiB,
     /// which is also the hard limit.
@@ -36,14 +36,14 @@ pub struct Config {
     /// Maximum backoff between connection attempts. Capped at 250 ms while a group member is waiting for its
     /// coordinator.
     pub reconnect_nanos_max: u64,
-    /// Request timeout, after which the connection is closed. It restarts while the connection is transferring a large
-    /// frame in either direction, or receiving acknowledgments. Default 30 s.
+    /// Request timeout, after which the connection is closed. The timeout restarts while the connection is transferring
+    /// a large frame in either direction, or receiving acknowledgments. Default 30 s.
     pub request_nanos_max: u64,
     /// How long a broker may stay silent while a reply is outstanding before the client suspects it and asks another
     /// broker for the current leaders. Default 500 ms.
     pub suspect_nanos: u64,
-    /// How long the client waits without receiving a byte while something is in flight before it tries a second
-    /// connection. It sends a ping after half this time. At least 1 ms. Default 1.2 s.
+    /// If requests are in flight and no byte arrives for this long, the client tries a second connection. The client
+    /// sends a ping after half this time. At least 1 ms. Default 1.2 s.
     pub silence_nanos_max: u64,
     /// Maximum age of a topic's metadata. Older metadata is still used, and refreshed in the background, so that added
     /// partitions are found. Kafka calls this `metadata.max.age.ms`. Default 60 s.
@@ -51,9 +51,9 @@ pub struct Config {
     /// A consumer with more partitions than this has the broker watch them, and fetches only those that change. That
     /// takes one more round trip than a long poll, but idle partitions cost nothing. Default 64.
     pub long_poll_partitions_max: usize,
-    /// Rack of the client, for consumers that set none: see [`ConsumerConfig::rack`]. Default none.
+    /// The client's rack, used by consumers that do not set their own: see [`ConsumerConfig::rack`]. Default none.
     pub rack: Option<String>,
-    /// Settings of the producer. Consumers have their own: [`ConsumerConfig`].
+    /// Settings of the producer. Consumers have their own settings: [`ConsumerConfig`].
     pub producer: ProducerConfig,
 }
 
@@ -61,17 +61,17 @@ pub struct Config {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct ProducerConfig {
-    /// Durability level of records that set none. Default `quorum_durable`.
+    /// Durability level for records that do not set their own. Default `quorum_durable`.
     pub durability: Durability,
-    /// Time that a batch waits for more records unless it is full, ns. Default 0.
+    /// Time in ns that a batch waits for more records, unless the batch is full. Default 0.
     pub linger_nanos: u64,
     /// Maximum time that a batch below 64 KiB accumulates records while an earlier batch of its partition is
     /// unacknowledged, in ns. Batches thus grow with the load, and a lone record never waits. This is Nagle's algorithm
     /// (RFC 896) with a time limit. Default 1 ms. With 0, a batch is sent as soon as the window has space.
     pub gather_nanos: u64,
     /// Latency objective in ns: 99 of 100 records should be delivered within this time. The engine only reports whether
-    /// they are, and changes no setting. See [`ObjectiveReport`](crate::engine::ObjectiveReport). At least 1. Default
-    /// none.
+    /// the objective is met, and changes no setting. See [`ObjectiveReport`](crate::engine::ObjectiveReport). At
+    /// least 1. Default none.
     pub objective_nanos: Option<u64>,
     /// Maximum batch size in bytes. Default 256 KiB. A larger record is sent in its own batch.
     pub batch_bytes_max: usize,
@@ -87,8 +87,8 @@ pub struct ProducerConfig {
     /// Maximum time from `produce` to delivery or failure. Default 30 s. Also the time after which a consumer reports
     /// that no broker is reachable.
     pub delivery_nanos_max: u64,
-    /// Memory budget: maximum bytes accepted and not yet delivered or failed. Beyond it `produce` returns `Full`.
-    /// Default 64 MiB.
+    /// Memory budget: maximum bytes accepted and not yet delivered or failed. Beyond this limit, `produce` returns
+    /// `Full`. Default 64 MiB.
     pub memory_bytes_max: usize,
     /// How to choose a partition for records that have neither a key nor a partition. Default sticky.
     pub partitioner: Partitioner,
@@ -146,19 +146,19 @@ impl Default for ProducerConfig {
 pub struct ConsumerConfig {
     /// Fetch budget: maximum bytes fetched and not yet taken, over all partitions of the consumer. Compressed batches
     /// count with their compressed size, since they are decompressed when taken. Default 16 MiB. One batch may exceed
-    /// it.
+    /// the budget.
     pub ahead_bytes_max: usize,
     /// Maximum bytes per partition in one fetch, at least 1. Default 1 MiB.
     pub partition_bytes_max: u32,
-    /// Maximum time that the broker holds a fetch without data, ms, at least 10. Default 500 ms.
+    /// Maximum time in ms that the broker holds a fetch without data. At least 10. Default 500 ms.
     pub wait_ms_max: u32,
     /// Minimum bytes that a fetch waits for, at least 1. Default 1: the broker replies as soon as there is any data.
     pub bytes_min: u32,
     /// What to do if a position is outside the partition's offset range. Default: report an error.
     pub out_of_range: OutOfRange,
     /// Rack or zone of the consumer, matching the brokers' `cluster.rack`. If a replica is in this rack, partitions are
-    /// fetched from it, even if it is a follower. Followers serve the same records, up to a few hundred milliseconds
-    /// later. Default none. With none or an empty name, partitions are fetched from their leaders.
+    /// fetched from that replica, even if it is a follower. Followers serve the same records, up to a few hundred
+    /// milliseconds later. Default none. If the rack is unset or empty, partitions are fetched from their leaders.
     pub rack: Option<String>,
     /// Whether records of open and aborted transactions are returned. Default: they are not.
     pub isolation: Isolation,
@@ -185,8 +185,8 @@ impl Isolation {
     }
 }
 
-/// What a consumer does when its position is outside the partition's offset range, either because retention removed it
-/// or because it is beyond the end. Kafka calls this `auto.offset.reset`.
+/// What a consumer does when its position is outside the partition's offset range, either because retention removed the
+/// records there or because the position is beyond the end. Kafka calls this `auto.offset.reset`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 #[non_exhaustive]
 pub enum OutOfRange {
@@ -194,10 +194,10 @@ pub enum OutOfRange {
     /// seek.
     #[default]
     Error,
-    /// Continue at the oldest retained record, and count it in [`Counters`](crate::Counters). Removed records are
-    /// skipped silently. If the offset was beyond the end, records are read again.
+    /// Continue at the oldest retained record, and count the reset in [`Counters`](crate::Counters). Removed records
+    /// are skipped silently. If the offset was beyond the end, records are read again.
     Earliest,
-    /// Continue at the end, and count it. Records in between are skipped.
+    /// Continue at the end, and count the reset. Records in between are skipped.
     Latest,
 }
 
@@ -272,15 +272,17 @@ impl Default for ConsumerConfig {
 pub enum Position {
     /// The oldest retained record.
     Beginning,
-    /// The end: only records that are committed from now on. For a consumer that reads committed, the last stable offset.
+    /// The end of the partition, so that only records committed from now on are read. For a consumer that reads
+    /// committed, the end is the last stable offset.
     End,
     /// This offset, which must be within the partition or equal to its end.
     Offset(Offset),
-    /// The first record whose timestamp is this time or later, ms since the Unix epoch. The end if there is none.
-    /// Producers choose timestamps, so older ones may follow.
+    /// The first record whose timestamp is at or after this time, in ms since the Unix epoch, or the end if there is no
+    /// such record. Producers choose timestamps, so records with older timestamps may follow.
     Time(i64),
-    /// The first record that the leader appended at this time or later, ms since the Unix epoch. The end if there is none.
+    /// The first record that the leader appended at or after this time, in ms since the Unix epoch, or the end if there
+    /// is no such record.
     AppendTime(i64),
-    /// The first of the records with the highest timestamp. The end if the partition is empty.
+    /// The first of the records with the highest timestamp, or the end if the partition is empty.
     HighestTimestamp,
 }

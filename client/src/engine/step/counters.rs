@@ -22,7 +22,7 @@ pub struct Counters {
     pub records_of_followers: u64,
     /// Partitions requested in fetches from leaders, summed over all fetches.
     pub fetches_of_leaders: u64,
-    /// The same for fetches from followers in the consumer's rack.
+    /// Partitions requested in fetches from followers in the consumer's rack, summed over all fetches.
     pub fetches_of_followers: u64,
     /// Times that a consumer fell back from a follower to the leader, because the follower refused, was unresponsive or
     /// lagged.

@@ -36,7 +36,8 @@ pub enum Event<'a> {
         /// Human-readable operating system error.
         cause: &'a str,
     },
-    /// Like `Closed`, because one side does not accept the other's certificate, or because of bytes that are not valid TLS.
+    /// Like `Closed`, but the cause is that one side does not accept the other's certificate, or that the received
+    /// bytes are not valid TLS.
     TlsFailed { link: LinkId, cause: &'a str },
     /// The result of [`Effect::Resolve`]: the name's addresses, or the reason why there are none.
     Resolved {
@@ -64,8 +65,8 @@ pub enum Accepted {
 #[allow(missing_docs, reason = "the variants describe their fields")]
 #[allow(clippy::large_enum_variant, reason = "drivers match on the answers, and reuse the list")]
 pub enum Effect<T> {
-    /// Open a connection with TCP_NODELAY. `shard` is for traces only: the engine's first bytes are the preamble that
-    /// names it.
+    /// Open a connection with TCP_NODELAY. `shard` is for traces only: the engine itself names the shard in the
+    /// preamble that it sends first.
     Connect { link: LinkId, address: SocketAddr, shard: ShardId },
     /// Send these bytes after those submitted earlier. The engine limits the number of outstanding bytes.
     Send { link: LinkId, bytes: Outgoing },
@@ -73,7 +74,7 @@ pub enum Effect<T> {
     Close { link: LinkId },
     /// Look up one of [`Config::names`](crate::engine::Config::names) without blocking, and report [`Event::Resolved`].
     Resolve {
-        /// `host:port`.
+        /// The name to look up, as `host:port`.
         name: String,
     },
     /// A batch of records has reached its durability level.
@@ -94,7 +95,7 @@ pub enum Effect<T> {
 pub type Effects<T> = Vec<Effect<T>>;
 
 /// Bytes to send: a short head, and for a produce request the batch. The engine keeps a reference to the batch until
-/// its outcome is known. A driver sends both with one vectored write.
+/// the batch's outcome is known. A driver sends both with one vectored write.
 #[derive(Clone)]
 pub struct Outgoing {
     head: Head,
@@ -154,7 +155,8 @@ pub struct Delivered<T> {
     pub topic: Arc<str>,
     /// Zero-based partition number within the topic.
     pub partition: u32,
-    /// Offset of the first record; the rest follow without gaps. None at level `none`, which is not acknowledged.
+    /// Offset of the first record. The other records have consecutive offsets. `None` at level `none`, which is not
+    /// acknowledged.
     pub base_offset: Option<Offset>,
     /// Level reached, at least the one requested.
     pub level: Durability,
@@ -173,7 +175,7 @@ pub struct Delivered<T> {
 pub struct Failed<T> {
     /// Name of the topic.
     pub topic: Arc<str>,
-    /// None if the partition was not chosen before the failure.
+    /// The partition number. `None` if the partition was not chosen before the failure.
     pub partition: Option<u32>,
     /// The cause of the failure.
     pub error: Error,

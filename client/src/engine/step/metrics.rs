@@ -33,7 +33,7 @@ pub struct Metrics {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct Connection {
-    /// None if none of the client's host names has resolved.
+    /// The broker's address. `None` if none of the client's host names has resolved.
     pub address: Option<SocketAddr>,
     /// The broker's shard.
     pub shard: ShardId,
@@ -45,13 +45,13 @@ pub struct Connection {
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ConnectionState {
-    /// Closed until the next request needs it.
+    /// The connection is closed until the next request needs it.
     Idle,
     /// The first attempt is in progress.
     Connecting,
     /// The broker has accepted the client.
     Open,
-    /// Open, but a reply is outstanding and the broker has sent nothing for about a second.
+    /// The connection is open, but a reply is outstanding and the broker has sent nothing for about a second.
     Silent,
     /// The last attempt failed for the given reason. The client keeps retrying while requests are waiting.
     Failed(String),

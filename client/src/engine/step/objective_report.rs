@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// State of a producer's latency objective. A single slow interval does not change it.
+/// State of a producer's latency objective. A single slow interval does not change the state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum ObjectiveState {

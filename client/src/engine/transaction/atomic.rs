@@ -15,7 +15,8 @@ use crate::{Error, ErrorCode, Record, Refusal};
 /// A producer id that has been idle for this long is not reused, because idle producers are the first that brokers
 /// forget.
 const IDLE_MAX: Nanos = Nanos::from_secs(60);
-/// A lane deduplicates retries for at least a day. Half of that is kept as a margin for jumps of the broker's clock.
+/// Maximum age up to which a write is retried. A lane deduplicates retries for at least a day, and half of that is kept
+/// as a margin for jumps of the broker's clock.
 const RETRY_AGE_MS_MAX: i64 = 12 * 3_600_000;
 /// A producer id is retired once it has a sequence in this many partitions.
 const PARTITIONS_MAX: usize = 4_096;
@@ -135,7 +136,7 @@ impl<D: Driver> AtomicCommit<D> {
 
     /// Sends the write and returns its outcome.
     ///
-    /// Unless the write commits, dropping it releases its jobs. This is safe even if the outcome is unknown: the
+    /// Unless the write commits, dropping the write releases its jobs. This is safe even if the outcome is unknown: the
     /// release and the write both end a job's lease, so whichever arrives second finds that the lease has ended.
     pub async fn run(self, sent_before: bool) -> Outcome<D> {
         let requests = Requests::new(&self.driver).retry_until(self.retry_until);
@@ -172,8 +173,8 @@ impl AtomicId {
     fn draw(driver: &impl Driver) -> Self {
         let now = driver.now();
         let producer = ProducerId::draw(now.wall, driver.random());
-        // Start numbering the writes at a random 48-bit value. Even if two clients draw the same producer id, one then
-        // does not get the outcome of the other's write.
+        // Start numbering the writes at a random 48-bit value. Even if two clients draw the same producer id, neither
+        // client then gets the outcome of the other's write.
         let number = driver.random() >> 16;
         Self {
             framer: Framer::new(Identity { producer, epoch: 0 }),

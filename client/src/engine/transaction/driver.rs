@@ -44,7 +44,7 @@ pub trait Driver: Clone + Debug {
     }
 }
 
-/// A leased job of a queue. Dropping it releases it.
+/// A leased job of a queue. Dropping this value releases the job.
 pub trait HeldJob: Debug {
     /// Names of the job's topic and queue.
     fn topic_and_queue(&self) -> (&str, &str);

@@ -66,8 +66,8 @@ impl Framer {
         self.sequences.len()
     }
 
-    /// Returns the writes, which must be sent one after the other. The caller adds the group and member to those with
-    /// offsets.
+    /// Returns the writes, which must be sent one after the other. The caller adds the group and member to the writes
+    /// that carry offsets.
     pub fn cut(
         &mut self,
         mut parts: LaneParts,
@@ -137,7 +137,8 @@ impl Framer {
     }
 }
 
-/// Returns a builder that contains this record. If the record exceeds `bytes_max`, the builder accepts no others.
+/// Returns a builder that contains this record. If the record exceeds `bytes_max`, the builder accepts no other
+/// records.
 fn begin_batch(record: &OwnedRecord, bytes_max: usize) -> Result<BatchBuilder, Error> {
     let mut builder = BatchBuilder::new(bytes_max, RECORDS_PER_BATCH_MAX);
     let pushed = match record.push_to(&mut builder) {

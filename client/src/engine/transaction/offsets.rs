@@ -10,7 +10,7 @@ use crate::engine::{Claim, ClaimEnd, ConsumerId, Member};
 
 const LEFT: Error = Error::InvalidArgument("the consumer has left its group");
 
-/// A claim and its member. Dropping it counts as an abort, unless the commit may have been sent.
+/// A claim and its member. Dropping this value counts as an abort, unless the commit may have been sent.
 #[derive(Debug)]
 pub(super) struct GroupOffsets<D: Driver> {
     membership: Membership<D>,

@@ -16,7 +16,7 @@ use crate::{Error, ErrorCode, Record};
 
 const CANCELED: Error = Error::InvalidArgument("a flush of the transaction was canceled");
 
-/// An open transaction. Dropping it aborts it.
+/// An open transaction. Dropping this value aborts the transaction.
 #[derive(Debug)]
 #[must_use = "dropping a transaction aborts it"]
 pub struct Transaction<'a, D: Driver> {
@@ -25,7 +25,7 @@ pub struct Transaction<'a, D: Driver> {
     /// Limit on unsent records, equal to the client's memory budget.
     bytes_max: usize,
     offsets: Option<GroupOffsets<D>>,
-    /// None until the first write.
+    /// The transaction's identity and framer. `None` until the first write.
     epoch: Option<(Identity, Framer)>,
     /// The first error from any part. After an error, the transaction can only abort.
     failure: Option<Error>,
@@ -89,8 +89,8 @@ impl<'a, D: Driver> Transaction<'a, D> {
             Err(cause) => Outcome::Aborted(cause),
         };
         if let Outcome::Aborted(_) = outcome {
-            // The transaction can no longer commit, even if this fails. The reply distinguishes a timeout from being
-            // fenced by a successor.
+            // The transaction can no longer commit, even if this abort fails. The reply to the abort distinguishes a
+            // timeout from being fenced by a successor.
             _ = self.producer.abort().await;
             if self.producer.is_fenced() {
                 return Outcome::Fenced;
@@ -116,7 +116,7 @@ impl<'a, D: Driver> Transaction<'a, D> {
             offsets.inspect(|offsets| offsets.end(ClaimEnd::Committed));
             return Ok(None);
         };
-        // The queues have staged the jobs, and finish or release them with the transaction.
+        // The queues have staged the jobs, and finish or release the jobs when the transaction ends.
         self.parts.take_jobs().into_iter().for_each(HeldJob::forget);
         Ok(Some(CoordinatedCommit { decision: self.producer.begin_commit(identity), offsets }))
     }

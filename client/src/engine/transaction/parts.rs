@@ -17,7 +17,7 @@ pub(super) struct Parts<D: Driver> {
     records: BTreeMap<String, Vec<OwnedRecord>>,
     /// Memory used by the records.
     bytes: usize,
-    /// Held until the transaction ends, which keeps their leases alive. Dropping them releases them.
+    /// The jobs are held until the transaction ends, which keeps their leases alive. Dropping a job releases it.
     jobs: Vec<D::Job>,
     /// Number of jobs whose acceptance has been taken for sending.
     jobs_taken: usize,
@@ -49,7 +49,7 @@ pub(super) struct Lanes(BTreeMap<LaneId, LaneParts>);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Keyless {
     AnyLane,
-    /// In a lane that has other parts, if the topic has a partition there.
+    /// Choose a partition in a lane that already has other parts, if the topic has a partition in such a lane.
     SameLane,
 }
 

@@ -37,7 +37,7 @@ pub struct TransactionalProducer<D> {
 enum State<D> {
     /// Nothing has been written in this epoch.
     Ready(Identity),
-    /// A write in this epoch may have arrived, but no commit can have.
+    /// A write in this epoch may have arrived, but no commit can have arrived.
     Written(Identity),
     /// The commit may have been sent.
     Committing(Arc<Decision<D>>),
@@ -63,21 +63,22 @@ pub(super) struct Decision<D> {
 /// The final result of a commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Verdict {
-    /// Carries the identity for the next transaction.
+    /// The transaction has committed. The value is the identity for the next transaction.
     Committed(Identity),
     Aborted(Error),
     Indeterminate(Error),
 }
 
 impl TransactionalConfig {
-    /// An id of 1 to 1,024 bytes. It must stay the same when its process restarts, and differ from that of every other process.
+    /// Creates a config with the given id, which is 1 to 1,024 bytes long. The id must stay the same when its process
+    /// restarts, and differ from the id of every other process.
     #[must_use]
     pub fn new(id: &str) -> Self {
         Self { id: id.into(), timeout: Duration::from_secs(60) }
     }
 
     /// Sets the time from a transaction's first write until the coordinator aborts it: 1 ms to one hour. Default: 60 s.
-    /// Consumers of its partitions are blocked for this long if the producer dies without a successor.
+    /// Consumers of the transaction's partitions are blocked for this long if the producer dies without a successor.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
@@ -176,7 +177,7 @@ impl<D: Driver> TransactionalProducer<D> {
         Ok(())
     }
 
-    /// Sends one abort without waiting for the reply. The next transaction resends it to obtain the next epoch.
+    /// Sends one abort without waiting for the reply. The next transaction resends the abort to obtain the next epoch.
     pub(super) fn abort_in_background(&self) {
         if let State::Written(identity) = self.state {
             let request = self.coordinator.route().request(self.coordinator.end(identity, false));
@@ -255,8 +256,8 @@ impl<D: Driver> Decision<D> {
     fn state_after(&self, verdict: &Verdict) -> State<D> {
         match verdict {
             Verdict::Committed(next) => State::Ready(*next),
-            // The next transaction then begins by aborting this epoch. The reply to that abort either carries the next
-            // epoch, or shows that the producer is fenced.
+            // Keep the epoch marked as written, so that the next transaction begins by aborting it. The reply to that
+            // abort either carries the next epoch, or shows that the producer is fenced.
             Verdict::Aborted(_) | Verdict::Indeterminate(_) => State::Written(self.identity),
         }
     }

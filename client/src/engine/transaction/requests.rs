@@ -38,7 +38,7 @@ pub(crate) struct Route {
 #[derive(Debug)]
 pub(super) struct Failure {
     pub error: Error,
-    /// Some attempt may have been executed, or may still be.
+    /// Whether some attempt may have been executed, or may still be executed.
     pub is_in_doubt: bool,
 }
 
@@ -164,7 +164,7 @@ impl<D: Driver> Requests<D> {
             route.request(message)
         };
         match self.repeat(sent_before, build).await? {
-            // Batches cannot be built with an identity that is out of range.
+            // Reject an identity that is out of range, because batches cannot be built with it.
             AdminReply::Transaction(TransactionReply::Changed(changed))
                 if changed.producer <= ProducerId::MAX && changed.epoch <= PRODUCER_EPOCH_MAX =>
             {

@@ -11,7 +11,7 @@ use super::{Ack, Receipt, millis};
 use crate::engine::{AdminReply, Effect, Effects, Monotonic, RequestId};
 use crate::{Error, Offset};
 
-/// Approximate maximum size of the acks in one request, which every broker accepts.
+/// Approximate maximum size of the acks in one request. Every broker accepts a request of this size.
 const REQUEST_BYTES_MAX: usize = 12 << 10;
 const ACK_BYTES: usize = 64;
 
@@ -95,7 +95,7 @@ impl Acks {
         self.unsent.contains_key(&partition)
     }
 
-    /// Takes the acks for one request, and returns them both merged into ranges and individually.
+    /// Takes the acks for one request, and returns them in two forms: merged into ranges, and individually.
     pub fn take(&mut self, partition: u32) -> (Vec<QueueAck>, Vec<PendingAck>) {
         let (mut ranges, mut taken, mut bytes) = (Vec::<QueueAck>::new(), Vec::new(), 0);
         let Entry::Occupied(mut unsent) = self.unsent.entry(partition) else {
@@ -120,7 +120,7 @@ impl Acks {
         (ranges, taken)
     }
 
-    /// Completes one ack, and also its call if it was the last one.
+    /// Completes one ack. Also completes the ack's call if no other ack of that call is outstanding.
     pub fn finish<T>(
         &mut self,
         pending: PendingAck,

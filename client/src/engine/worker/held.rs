@@ -9,8 +9,8 @@ use super::Receipt;
 use crate::engine::step::time::MILLIS;
 use crate::engine::{Monotonic, RequestId};
 
-/// Maximum interval between renewals. Renewals also tell a broker that the worker has reconnected, well within its
-/// grace period.
+/// Maximum interval between lease renewals. A renewal also tells the broker that the worker has reconnected, so this
+/// interval is well below the worker's grace period.
 const RENEWAL_NANOS_MAX: u64 = 1_000 * MILLIS;
 
 #[derive(Debug, Default)]
@@ -19,16 +19,16 @@ pub(super) struct Held {
     /// The isolated job, if one is held: a job that may have crashed earlier workers. Brokers give a worker only one
     /// such job at a time.
     isolated: Option<Receipt>,
-    /// Time of the next batch of renewals, or `None` if there was no job at the last one.
+    /// When the next batch of renewals is due. `None` if the worker held no job at the time of the previous batch.
     renew_at: Option<Monotonic>,
     /// The calls that wait for the loss of a lease.
     watchers: BTreeMap<RequestId, Receipt>,
-    /// No watched lease ends before this time.
+    /// Lower bound on the time at which the first watched lease ends.
     watch_at: Option<Monotonic>,
     /// Jobs whose detachment has not been reported to the broker yet. An ack often follows immediately, which makes
     /// that request unnecessary.
     detached: BTreeSet<Receipt>,
-    /// When `detached` is reported.
+    /// When the jobs in `detached` are reported to the broker.
     detach_at: Monotonic,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Held {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
     pub length_ms: u32,
-    /// The lease lasts at least until then.
+    /// The lease is guaranteed to last until this time.
     pub ends_at: Monotonic,
     pub is_isolated: bool,
 }
@@ -51,7 +51,7 @@ struct HeldJob {
 /// The result of one batch of renewals.
 #[derive(Debug, Default)]
 pub(super) struct DueRenewals {
-    /// Keyed by lease length in ms.
+    /// The jobs to renew, keyed by lease length in ms.
     pub renewals: BTreeMap<u32, Vec<Receipt>>,
     /// The jobs that have just reached `processing_max`.
     pub overdue: Vec<Receipt>,
@@ -153,7 +153,7 @@ impl Held {
         self.watch_at = Some(Monotonic(0));
     }
 
-    /// Returns whether the call was still waiting.
+    /// Removes a call that waits for the loss of a lease. Returns whether the call was still waiting.
     pub fn unwatch(&mut self, call: RequestId) -> bool {
         self.watchers.remove(&call).is_some()
     }
@@ -182,7 +182,7 @@ impl Held {
 
 impl HeldJob {
     /// Whether the application has renewed the lease beyond its normal length. The job is still included in periodic
-    /// renewals, because they tell the broker about a new connection.
+    /// renewals, because a renewal also tells the broker that the worker has reconnected.
     fn is_renewed_by_hand(&self, now: Monotonic) -> bool {
         self.terms.ends_at > now.after(u64::from(self.terms.length_ms) * MILLIS)
     }

@@ -28,12 +28,12 @@ use crate::{Error, Offset};
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct QueueConfig {
-    /// The topic with the records.
+    /// The topic that holds the queue's records.
     pub topic: String,
     /// Name of the queue within its topic. Each queue gets every record.
     pub queue: String,
-    /// The settings for a new queue. An existing queue keeps its own, which `Admin::alter_queue` can change. If a
-    /// non-default setting here differs from the queue's, the worker's first wait fails with
+    /// The settings for a new queue. An existing queue keeps its own settings, which `Admin::alter_queue` can change.
+    /// If a non-default setting here differs from the queue's, the worker's first wait fails with
     /// [`Error::QueueSettingsDiffer`].
     pub settings: QueueSettings,
     /// How long the worker keeps renewing a job's lease. The lease then expires, which frees the job if its handler
@@ -49,7 +49,8 @@ pub enum Ack {
     Accept,
     /// Redelivers the record after this delay, which is at most 49 days. None means the queue's backoff.
     Release(Option<Duration>),
-    /// Like a release with the queue's backoff. If this was the last delivery, the dead letter gets the first 200 bytes of this reason.
+    /// Like a release with the queue's backoff. If this was the record's last delivery, the first 200 bytes of this
+    /// reason are stored in its dead letter.
     Fail(String),
     /// Makes the record a dead letter, with the first 200 bytes of this reason.
     Reject(String),
@@ -137,8 +138,8 @@ impl QueueConfig {
         self
     }
 
-    /// Sets the delay after a job's first release, and the maximum up to which it doubles. Default: 1 s to 1 minute.
-    /// Each is at most 49 days.
+    /// Sets the delay after a job's first release, and the maximum delay. The delay doubles with each further release.
+    /// Default: 1 s to 1 minute. Both values are at most 49 days.
     #[must_use]
     pub fn backoff(mut self, first: Duration, max: Duration) -> Self {
         (self.settings.backoff_ms, self.settings.backoff_ms_max) = (millis(first), millis(max));

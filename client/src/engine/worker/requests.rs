@@ -18,7 +18,7 @@ use crate::engine::{AdminReply, AdminRequest, Effect, Monotonic, RequestId};
 use crate::error::WRONG_KIND;
 use crate::{Error, ErrorCode, Refusal};
 
-/// A leader replies within 3.4 s, even if it cannot commit.
+/// Request timeout. A leader replies within 3.4 s, even if it cannot commit.
 const REQUEST_NANOS: u64 = 4_000 * MILLIS;
 const WATCH_MS_MAX: u64 = 2_000;
 /// In a queue with more partitions than this, each watch that finds nothing doubles the wait of the next, up to a
@@ -38,11 +38,11 @@ const DESCRIBE_NANOS_MAX: u64 = 5_000 * MILLIS;
 pub(super) struct Source {
     state: SourceState,
     not_before: Monotonic,
-    /// This backoff applies only to fetches. Renewals must not wait for it.
+    /// The end of a backoff that applies only to fetches, because renewals must not be delayed.
     fetch_not_before: Monotonic,
     failing_since: Option<Monotonic>,
     fetches: FetchNumbers,
-    /// The wait of the latest watch. 0 if the partition has had records since.
+    /// How long the latest watch was allowed to wait, in ms. Reset to 0 when the partition has records.
     watch_ms: u32,
 }
 
@@ -60,7 +60,7 @@ enum SourceState {
     /// A watch is in flight, or the queue is being created.
     Asking,
     HasRecords,
-    /// A fetch is in flight. Once it is overdue, it no longer holds up fetches from other partitions.
+    /// A fetch is in flight. Once that fetch is overdue, the worker may fetch from other partitions.
     Fetching {
         overdue_at: Monotonic,
     },
@@ -131,7 +131,7 @@ impl<T> Worker<'_, T> {
         self.cx.retries.extend(wake_at.map(timer));
     }
 
-    /// Sends a partition's acks, unless they are still lingering. Returns the time at which they are due.
+    /// Sends a partition's acks, unless they are still lingering. Returns the time at which the lingering acks are due.
     fn send_acks(&mut self, partition: u32) -> Option<Monotonic> {
         let at = self.acks_due_at(partition);
         while at <= self.cx.now && self.state.acks.has_unsent(partition) {
@@ -140,7 +140,8 @@ impl<T> Worker<'_, T> {
         self.state.acks.has_unsent(partition).then_some(at)
     }
 
-    /// Sends the reports that no other request has carried. Returns the time at which the next one is due.
+    /// Reports lost fetches to the partitions for which no other request has carried the report. Returns the time at
+    /// which the next report is due.
     fn report_lost_fetches(&mut self) -> Option<Monotonic> {
         let mut next = None;
         for partition in self.state.unreported.keys().copied().collect::<Vec<_>>() {
@@ -153,7 +154,8 @@ impl<T> Worker<'_, T> {
         next
     }
 
-    /// Asks for the queue's settings, unless it has just done so. Returns the end of the backoff, if there is one.
+    /// Requests the queue's settings, if the check is due and partition 0 is not in backoff. Returns the time at which
+    /// that backoff ends.
     fn check_settings(&mut self) -> Option<Monotonic> {
         let not_before = self.state.sources.first()?.not_before;
         if self.state.settings_check == SettingsCheck::Due && not_before <= self.cx.now {
@@ -168,8 +170,8 @@ impl<T> Worker<'_, T> {
         QueueRequest::Describe(QueueDescribe { queue, ..QueueDescribe::default() })
     }
 
-    /// When a request with acks may be sent. It lingers only while the application is busy, and so may soon fetch
-    /// anyway.
+    /// The earliest time at which a partition's acks may be sent. Acks linger only while the application is busy,
+    /// because it may soon fetch again, and the fetch can then carry them.
     fn acks_due_at(&self, partition: u32) -> Monotonic {
         let linger_until = self.state.acks.linger_until;
         let at = if self.state.demand == Demand::None { linger_until } else { self.cx.now };
@@ -186,7 +188,8 @@ impl<T> Worker<'_, T> {
         }
     }
 
-    /// Fetches from one partition, unless a fetch is in flight. Returns when that fetch is overdue.
+    /// Fetches from one partition, unless a fetch is already in flight. Returns the time at which the fetch in flight
+    /// becomes overdue.
     fn fetch(&mut self, count: u32) -> Option<Monotonic> {
         let (now, state) = (self.cx.now, &mut *self.state);
         for source in &state.sources {

@@ -18,7 +18,7 @@ use crate::engine::{AdminReply, ConsumerId, Effect, Effects, Monotonic, RequestI
 /// time would cost two timer system calls for every record.
 const LINGER_NANOS_MAX: u64 = 25 * MILLIS;
 
-/// A queue worker during one call of [`Engine::worker`](crate::engine::Engine::worker).
+/// Access to a queue worker for the duration of one call of [`Engine::worker`](crate::engine::Engine::worker).
 #[derive(Debug)]
 pub struct Worker<'a, T> {
     pub(crate) id: ConsumerId,
@@ -35,7 +35,7 @@ pub(crate) struct WorkerState {
     pub(super) worker_id: u64,
     pub(super) settings_check: SettingsCheck,
     pub(super) demand: Demand,
-    /// Indexed by partition number.
+    /// The state of each partition, indexed by partition number.
     pub(super) sources: Vec<Source>,
     pub(super) in_flight: BTreeMap<RequestId, InFlight>,
     /// Records that the application has not taken, ordered by the time at which they are given back.
@@ -54,9 +54,10 @@ pub(crate) struct WorkerState {
     pub(super) drain_deadline: Option<Monotonic>,
     /// Why the first ack was abandoned during a drain. The drain fails with this error.
     pub(super) abandoned: Option<Error>,
-    /// The partition that is fetched first, and until when.
+    /// The partition that the worker tries first when it fetches, and the time at which this preference ends.
     pub(super) turn: (u32, Monotonic),
-    /// A queue that the worker has already seen is not recreated, because it must have been deleted deliberately.
+    /// Whether the worker has seen its queue exist. If such a queue disappears, it must have been deleted deliberately,
+    /// so the worker does not recreate it.
     pub(super) has_seen_queue: bool,
     /// Time of the next check for new partitions.
     pub(super) describe_at: Monotonic,
@@ -146,7 +147,8 @@ impl WorkerState {
         self.drain_deadline.is_some_and(|deadline| deadline <= now)
     }
 
-    /// Called when the engine is closed or a drain has timed out. Outstanding acks may have been sent.
+    /// Fails all waiting calls, because the engine is closed or a drain has timed out. The error is indefinite, since
+    /// outstanding acks may already have been sent.
     pub(crate) fn close<T>(self, id: ConsumerId, effects: &mut Effects<T>) {
         let calls = self.acks.open_calls().chain(self.drains).chain(self.held.watchers());
         effects.extend(
@@ -157,7 +159,7 @@ impl WorkerState {
 }
 
 impl<T> Worker<'_, T> {
-    /// Takes up to `count` records, at least one and at most 1,000. If it returns None, records have been requested and
+    /// Takes up to `count` records, at least one and at most 1,000. None means that records have been requested, and
     /// [`Effect::Readable`] follows.
     pub fn take(&mut self, count: usize) -> Option<Result<Vec<Leased>, QueueError>> {
         if self.state.is_stopping() {
@@ -190,7 +192,7 @@ impl<T> Worker<'_, T> {
     /// Acks records. [`Effect::Answered`] follows when all acks are durable or have failed.
     ///
     /// An ack that ends a lease is retried until its outcome is known, through outages of any length. Only a draining
-    /// worker abandons it, after the request timeout.
+    /// worker abandons such an ack, after the request timeout.
     pub fn ack(&mut self, receipts: &[Receipt], ack: &Ack) -> RequestId {
         if !matches!(ack, Ack::Renew(_)) {
             receipts.iter().for_each(|receipt| self.state.held.remove(*receipt));
@@ -242,7 +244,8 @@ impl<T> Worker<'_, T> {
         self.state.held.has_isolated()
     }
 
-    /// [`Effect::Answered`] follows when the [time left](Self::time_left) of a taken record is zero.
+    /// Watches the lease of a taken record. [`Effect::Answered`] follows when its [time left](Self::time_left) reaches
+    /// zero.
     pub fn watch_lease(&mut self, receipt: Receipt) -> RequestId {
         let request = self.cx.requests.next_id();
         self.state.held.watch(request, receipt);
@@ -310,8 +313,8 @@ impl<T> Worker<'_, T> {
                 tracing::warn!(topic, queue, %receipt, ?processing_max, "a job is taking too long, and its \
                     lease will expire");
             }
-            // Detach the overdue jobs. It is the job that has failed, so the broker must not take the expiry of its
-            // lease for a sign that the worker has died.
+            // Detach the overdue jobs. The fault lies with the job, so the broker must not take the expiry of its lease
+            // as a sign that the worker has died.
             detached.extend(due.overdue);
         }
         if !detached.is_empty() {

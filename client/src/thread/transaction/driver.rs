@@ -1,4 +1,4 @@
-//! Provides transactions with the client's engine and with the host's clocks and random numbers.
+//! Gives the transaction logic access to the client's engine, and to the host's clocks and random numbers.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

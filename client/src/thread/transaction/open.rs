@@ -8,7 +8,8 @@ use crate::engine::transaction as logic;
 use crate::thread::{Inner, Job, Membership};
 use crate::{Error, Record};
 
-/// An open transaction. Dropping it aborts it. [`TransactionalProducer`](super::TransactionalProducer) has an example.
+/// An open transaction. It is aborted when dropped. [`TransactionalProducer`](super::TransactionalProducer) has an
+/// example.
 ///
 /// Its parts stay in memory until [`flush`](Self::flush) or [`commit`](Self::commit) sends them. Records keep their
 /// order within a partition, and are always stored at the `quorum_durable` level.
@@ -35,9 +36,10 @@ impl Transaction<'_> {
         self
     }
 
-    /// Adds a group consumer's offsets to the transaction. They cover all records that the consumer has returned so
-    /// far, whether or not those are done, and are committed only if the transaction commits. A later call replaces
-    /// this one. After any abort, call [`Membership::rewind_to_committed`] before the next transaction.
+    /// Adds a group consumer's offsets to the transaction. The offsets cover all records that the consumer has returned
+    /// so far, whether or not the records are done, and are committed only if the transaction commits. A later call
+    /// replaces the offsets of an earlier call. After any abort, call [`Membership::rewind_to_committed`] before the
+    /// next transaction.
     ///
     /// The commit fails with [`TransactionError::Aborted`] in these cases:
     /// - The consumer does not use [`Commits::Manual`](crate::group::Commits::Manual).

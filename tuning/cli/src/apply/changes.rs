@@ -85,7 +85,8 @@ impl Changes {
         }
     }
 
-    /// Only the shard and interrupt cores are on a record's path, so the other cores keep their power saving.
+    /// Adds the power settings of the shard and interrupt cores. Only those cores affect a record's latency, so the
+    /// other cores keep their power saving.
     fn add_cores(&mut self, host: &Host, layout: &Layout) {
         let is_used = |id| {
             layout.cores.is_empty()

@@ -6,7 +6,8 @@ use crate::host::{Host, ids, parse_cores};
 use crate::layout::Layout;
 use crate::text;
 
-/// A service cannot use more cores than its slice allows, so the broker moves out of `system.slice`.
+/// The broker's own slice. A service cannot use more cores than its slice allows, so the broker has to move out of
+/// `system.slice`.
 pub const BROKER_SLICE: &str = "corelog.slice";
 
 /// The units that contain all other programs, each with the name of the section that holds its settings.
@@ -38,7 +39,7 @@ pub fn require_no_fence(host: &Host) -> Result<()> {
     let list = host.tree.field(&format!("etc/{}", drop_in_path("user.slice")), "AllowedCPUs=");
     let allowed = list.and_then(|list| parse_cores(&list)).unwrap_or_default();
 
-    // The list may also include cores that the host no longer has.
+    // The drop-in's list may also include cores that the host no longer has, so test for a subset instead of equality.
     let usable = ids(&host.usable_cores());
     let hides_cores = usable.len() < host.topology.cores.len();
     if hides_cores && !allowed.is_empty() && usable.iter().all(|id| allowed.contains(id)) {
@@ -65,7 +66,8 @@ pub fn mask(cores: &[usize], present: &str) -> String {
     mask
 }
 
-/// The part of the fence that needs a reboot. It is only printed, since a mistake there can keep a host from booting.
+/// Returns advice on the part of the fence that needs a reboot. That part is only printed and never applied, since a
+/// mistake there can keep a host from booting.
 pub fn boot_advice(host: &Host, layout: &Layout) -> Option<String> {
     let mut isolated = host.topology.ids_where(|core| core.is_isolated);
     if layout.host.other_cores.is_empty() || layout.cores.iter().all(|id| isolated.contains(id)) {

@@ -17,14 +17,15 @@ pub struct Journal {
     root: PathBuf,
     path: PathBuf,
     saved: Saved,
-    /// Locks out a second process.
+    /// A lock that keeps a second process from using the journal.
     _lock: File,
 }
 
 #[derive(Serialize, Deserialize)]
 struct Saved {
     boot_id: String,
-    /// Oldest first. Undone in reverse, so a setting that was changed twice ends up at its original value.
+    /// The saved changes, oldest first. They are undone in reverse, so a setting that was changed twice ends up at its
+    /// original value.
     changes: Vec<Change>,
 }
 

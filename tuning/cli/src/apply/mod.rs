@@ -34,7 +34,7 @@ pub struct Arguments {
     root: Root,
 }
 
-/// The option that selects the tree to change.
+/// The option that selects the root folder under which `sys` and `proc` are changed.
 #[derive(clap::Args)]
 pub struct Root {
     /// Change copies of sys and proc in this folder instead of the host

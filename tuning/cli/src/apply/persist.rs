@@ -45,7 +45,8 @@ pub fn write(folder: &Path, host: &Host, layout: &Layout, layout_path: &Path) ->
     Ok(())
 }
 
-/// Interrupt numbers change between boots, so the unit runs `apply` instead of writing fixed files.
+/// Returns the systemd unit that applies the layout at boot. Interrupt numbers change between boots, so the unit runs
+/// `apply` instead of writing fixed files.
 fn unit(program: &Path, layout: &Layout) -> String {
     let quoted = |path: &Path| format!("{path:?}").replace('%', "%%");
     let mounts: Vec<_> =

@@ -86,7 +86,8 @@ impl Setting {
         }
         match self.read(root)? {
             kept if kept == value => Ok(()),
-            // Some controllers move an interrupt only when it is next raised.
+            // Accept the mismatch for an interrupt, because some interrupt controllers move it only when it is next
+            // raised.
             _ if self.is_interrupt() => Ok(()),
             kept => Err(io::Error::other(format!("the kernel has kept {kept:?}"))),
         }

@@ -35,7 +35,7 @@ pub struct Interrupt {
     pub name: String,
     /// Cores that currently receive the interrupt.
     pub cores: Vec<usize>,
-    /// Number of times it has fired since boot, across all cores.
+    /// Number of times that the interrupt has fired since boot, across all cores.
     pub count: u64,
 }
 

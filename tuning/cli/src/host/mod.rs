@@ -49,7 +49,7 @@ pub struct Host {
     pub tree: Tree,
     pub topology: Topology,
     pub cgroup: Cgroup,
-    /// One per data directory.
+    /// One volume per data directory.
     pub volumes: Vec<Volume>,
     /// Network cards that are not down.
     pub cards: Vec<Device>,
@@ -100,7 +100,7 @@ impl Host {
         Some(field("flags").or_else(|| field("Features"))?.split(' ').any(|it| it == flag))
     }
 
-    /// Cores on which a broker can run. Isolated ones count, although the default affinity leaves them out.
+    /// Cores on which a broker can run. Isolated cores are included, although the default affinity leaves them out.
     pub fn usable_cores(&self) -> Vec<&Core> {
         let affinity = self.tree.field("proc/self/status", "Cpus_allowed_list");
         let affinity = affinity.and_then(|list| parse_cores(&list));

@@ -11,9 +11,9 @@ use super::{distinct, parse_cores};
 use crate::error::{Error, Result};
 use crate::files::{self, FILE_BYTES_MAX};
 
-/// Paths have no leading slash.
+/// The files of one machine, by path. Paths have no leading slash.
 pub struct Tree {
-    /// `None` for a recording.
+    /// The folder from which files are read. `None` for a recording.
     root: Option<PathBuf>,
     /// The recording, or the files that have been read so far. A symbolic link has the text `-> TARGET`.
     files: RefCell<BTreeMap<String, String>>,

@@ -2,20 +2,20 @@
 
 use serde::Serialize;
 
-/// Ordered worst first.
+/// The grade of a fact. The variants are ordered worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Grade {
     /// The broker does not start.
     Blocker,
-    /// Risks data, or stalls of milliseconds.
+    /// The fact puts data at risk, or can cause stalls of milliseconds.
     Warning,
-    /// Costs some speed or headroom.
+    /// The fact costs some speed or headroom.
     Advice,
     Good,
     /// Neither good nor bad.
     Info,
-    /// The kernel does not report it.
+    /// The kernel does not report the fact.
     Unknown,
 }
 
@@ -56,8 +56,8 @@ impl Fact {
         self
     }
 
-    /// Gives a known fact `grade` and `cure` if `is_bad`, and otherwise grades it as good. With several calls, the
-    /// worst grade wins.
+    /// If `is_bad`, gives the fact this `grade` and `cure`, and otherwise grades it as good. A fact whose value is
+    /// unknown is left unchanged. With several calls, the worst grade wins.
     pub fn flag(&mut self, is_bad: bool, grade: Grade, cure: impl Into<String>) -> &mut Self {
         if self.value.is_some() {
             self.grade = self.grade.min(Grade::Good);

@@ -107,7 +107,7 @@ fn explain(fact: &Fact) -> String {
     let mut lines =
         vec![format!("{grade:<9}{}", style(headline.trim_start()).bold()), wrap(fact.why)];
     lines.extend(fact.cost.iter().map(|cost| wrap(&format!("measured: {cost}"))));
-    // Not wrapped, so that the command can be copied.
+    // Do not wrap this line, so that the command can be copied.
     lines.extend(fact.cure.iter().map(|cure| format!("{INDENT}cure: {cure}")));
     lines.join("\n")
 }

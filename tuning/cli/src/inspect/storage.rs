@@ -11,7 +11,7 @@ const SPINNING_COMMIT_NS_MIN: u64 = 2_000_000;
 /// A flash disk cannot fsync faster than this, because programming a page of NAND flash takes longer.
 const FLASH_FLUSH_NS_MIN: u64 = 100_000;
 
-/// `measured` refers to the first data directory.
+/// Adds the storage facts. `measured` holds the probe's results for the first data directory.
 pub fn add(facts: &mut Facts, host: &Host, measured: Option<&Disk>) {
     let limits = joined(host.cgroup.io_limits.clone()).unwrap_or_else(|| "none".into());
     let durable = measured.and_then(|it| it.durable_bandwidth(FlushMethod::Fdatasync, DEPTH_MAX));

@@ -46,9 +46,9 @@ struct CacheGroup {
 struct Cell {
     id: usize,
     kind: CoreKind,
-    /// Never empty. The first role determines the color.
+    /// The core's roles, of which there is at least one. The first role determines the color.
     roles: Vec<Role>,
-    /// Interrupts that currently arrive on this core.
+    /// The disk interrupts that currently arrive on this core.
     disk: Vec<Interrupt>,
     network: Vec<Interrupt>,
 }
@@ -62,7 +62,7 @@ enum Role {
     Housekeeping,
     Clients,
     Free,
-    /// Outside the cpuset or the affinity.
+    /// The core is outside the cpuset or the affinity mask.
     Unusable,
 }
 

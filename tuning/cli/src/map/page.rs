@@ -8,7 +8,7 @@ use crate::layout::Layout;
 use crate::probe::{self, Section};
 use crate::text;
 
-/// `layout` includes its source text, because the comments there give the reasons for each setting.
+/// Renders the page. `layout` includes its source text, because the comments there give the reasons for each setting.
 pub fn render(
     host: &Host,
     layout: Option<(&Layout, &str)>,
@@ -135,7 +135,7 @@ fn prose(text: &str) -> String {
     format!("<p>{}</p>", String::from_iter(parts))
 }
 
-/// Lets a title break only between its items.
+/// Replaces the spaces inside each item of a title with non-breaking ones, so that lines wrap only between items.
 fn unbroken(title: &str) -> String {
     title.split(" · ").map(|item| item.replace(' ', "\u{a0}")).collect::<Vec<_>>().join(" · ")
 }

@@ -1,4 +1,4 @@
-//! The map in box-drawing characters. Letters carry the meaning, and colors only repeat it.
+//! Draws the map in box-drawing characters. Letters carry all the meaning, and colors only reinforce it.
 
 use console::{Alignment, measure_text_width, pad_str, style};
 
@@ -103,7 +103,7 @@ fn symbol(role: Role) -> String {
     }
 }
 
-/// Explains only the symbols that occur.
+/// Returns the legend, which explains only the symbols that occur in the map.
 fn legend(cells: &[&Cell]) -> Vec<String> {
     let mut items = vec!["box: physical core".to_owned()];
     for role in [

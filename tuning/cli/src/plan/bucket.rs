@@ -10,7 +10,7 @@ const DAYS_PER_MONTH: f64 = 30.0;
 /// The defaults of `corelog bucket attach`: a restore point every five minutes, kept for two days.
 const POINTS_PER_DAY: f64 = 288.0;
 const POINT_DAYS: f64 = 2.0;
-/// A 64 MiB upload writes four packs, one more for the remainder, a catalog and a root.
+/// Size of one upload. Each upload of 64 MiB writes four packs, one more for the remainder, a catalog and a root.
 const UPLOAD_BYTES: f64 = (64 << 20) as f64;
 const PUTS_PER_UPLOAD: f64 = 7.0;
 /// Number of objects that a lane uploads for a restore point: a pack and a catalog for its remote log, the same two for
@@ -41,7 +41,7 @@ impl Planner<'_> {
             dead bytes, or the backlog while the bucket is down.";
         document.number("disk_bytes_wanted", disk_bytes, reason);
 
-        // Only the leader uploads.
+        // Only the leader uploads, so divide by the replication factor.
         let uploaded_daily = stored_daily / workload.replicas as f64;
         let bucket_bytes = (uploaded_daily * (retention_days + POINT_DAYS)) as u64;
         let reason = "This broker's share: one copy for --retention-days, and two more days for old restore points.";

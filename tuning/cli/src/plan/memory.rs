@@ -9,14 +9,14 @@ use super::Planner;
 use super::document::Document;
 use crate::text::{bytes, count};
 
-/// The broker's estimate for a group with a few members.
+/// The broker's memory estimate for a group with a few members.
 const GROUP_BYTES: u64 = 4 << 10;
 /// Memory for a group's offset, owner and subscription in one partition.
 const GROUP_PARTITION_BYTES: u64 = 200;
 const GROUP_PARTITIONS_DEFAULT: u64 = 200;
 /// Number of partitions of the `__groups` topic.
 const COORDINATORS_MAX: u64 = 16;
-/// The buffers of a busy connection.
+/// Memory for the buffers of a busy connection.
 const CONNECTION_BYTES: u64 = 64 << 10;
 /// The default of `network.connections_max`.
 const CONNECTIONS_DEFAULT: u64 = 10_000;
@@ -29,7 +29,7 @@ impl Planner<'_> {
         let most = (memory.unwrap_or(u64::MAX) / 2 / self.shards()).min(1 << 40);
         let needed = self.needed_budget();
 
-        // Whole MiB, and at least the broker's minimum.
+        // Round down to whole MiB, but not below the broker's minimum.
         let budget = (needed.max(default).min(most) >> 20).max(8) << 20;
         let origin = if budget == default {
             "the default on this host"
@@ -77,7 +77,7 @@ impl Planner<'_> {
         (2 * self.inputs.workload.clients).max(CONNECTIONS_DEFAULT)
     }
 
-    /// Writes nothing if the default is enough.
+    /// Writes the connection limit, unless the default is enough.
     pub fn write_network(&self, document: &mut Document) {
         if self.connections_max() > CONNECTIONS_DEFAULT {
             let clients = count(self.inputs.workload.clients as f64);

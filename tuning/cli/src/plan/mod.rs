@@ -29,7 +29,7 @@ use crate::{files, map, text};
 
 /// The broker's default for `memory.io_bytes`.
 pub const IO_BYTES: u64 = 10 << 20;
-/// Each of a shard's rings registers the I/O memory.
+/// Number of io_uring rings per shard. Each ring registers the shard's I/O memory.
 pub const RINGS_PER_SHARD: u64 = 3;
 const RATE_DEFAULT: u64 = 1000;
 
@@ -147,7 +147,7 @@ struct Inputs<'a> {
     workload: &'a Workload,
 }
 
-/// Makes all decisions after the placement.
+/// Makes all remaining decisions once the cores have been assigned their roles.
 struct Planner<'a> {
     inputs: Inputs<'a>,
     placement: Placement,

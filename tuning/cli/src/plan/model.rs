@@ -12,8 +12,8 @@ use crate::text::count;
 /// lengths.
 pub const RECORD_OVERHEAD_BYTES: u64 = 10;
 
-/// Above this utilization, queueing dominates the latency. The rest is headroom for peaks and for a failed broker's
-/// load.
+/// Maximum utilization that a plan allows. Above it, queueing dominates the latency. The remaining capacity is headroom
+/// for peaks and for a failed broker's load.
 pub const USED_SHARE_MAX: f64 = 0.5;
 
 /// CPU time per record and per byte, used unless a probe has measured them.

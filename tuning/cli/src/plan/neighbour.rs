@@ -9,22 +9,24 @@ use crate::error::{Error, Result};
 use crate::host::distinct;
 use crate::text::{bandwidth, count};
 
-/// On a shard that is this busy, at least half of the records wait behind other work.
+/// Utilization at which a shard counts as busy. On such a shard, at least half of the records wait behind other work.
 const BUSY_PERCENT_MIN: u8 = 50;
 
-/// A topic within these rates takes a few percent of a core, even without batching.
+/// Maximum rates of a quiet topic. A topic within these rates takes a few percent of a core, even without batching.
 const QUIET_RECORDS_MAX: u64 = 2_000;
 const QUIET_BYTES_MAX: u64 = 4_000_000;
-/// More quiet topics than this could saturate the core by themselves, and only the operator knows which of them matter.
+/// Maximum number of quiet topics on a shard that are chosen automatically. More than this could saturate a core by
+/// themselves, and only the operator knows which of them matter.
 const QUIET_TOPICS_MAX: usize = 4;
 
-/// Each measurement in `prove` lasts half a second, and needs enough samples.
+/// Minimum record rate of a scenario, per second. Each measurement in `prove` lasts half a second, and needs enough
+/// samples.
 const SCENARIO_RECORDS_MIN: u64 = 100;
 
 pub struct Victims<'a> {
     observed: &'a Observed,
     shard: &'a Shard,
-    /// Never empty.
+    /// The victim topics. Never empty.
     topics: Vec<&'a Topic>,
     /// The topics that the operator has named. Some may be on other shards.
     named: &'a [String],

@@ -23,7 +23,7 @@ pub struct Placement {
     pub interrupts: Role,
     pub housekeeping: Role,
     pub clients: Role,
-    /// Other programs, and the kernel's workers.
+    /// The cores for other programs and for the kernel's workers.
     pub others: Role,
 }
 

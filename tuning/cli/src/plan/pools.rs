@@ -8,7 +8,7 @@ use crate::host::distinct;
 use crate::layout::Pool;
 use crate::text;
 
-/// The broker's limits.
+/// The broker's limits on the number of pools and on the length of their names.
 const POOLS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
 

@@ -8,11 +8,11 @@ use super::model::{RECORD_OVERHEAD_BYTES, USED_SHARE_MAX, Usage};
 use super::settings::LogSettings;
 use crate::text::{bytes, count};
 
-/// The broker's limit for a cluster.
+/// The broker's limit on the number of partitions in a cluster.
 const PARTITIONS_MAX: u64 = 200_000;
 /// Upper bound on the memory of an idle partition, which is checked by a test in the bench.
 const PARTITION_BYTES: u64 = 2 << 10;
-/// Entry header and batch header.
+/// Combined size of an entry header and a batch header.
 pub(super) const BATCH_OVERHEAD_BYTES: u64 = 64 + 44;
 /// Space that a lane uses beyond its live records: four segments (invariant I16).
 pub(super) const LANE_SLACK_BYTES: u64 = 4 * (256 << 20);

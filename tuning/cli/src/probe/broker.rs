@@ -7,8 +7,9 @@ use crate::error::Result;
 use crate::files;
 
 const RECORD_BYTES: [u64; 3] = [100, 4 << 10, 64 << 10];
-/// The rates range from one at which the cores sleep between records to one at which the lane always has a write group
-/// in flight. Latency drops steeply above the first rate, as the cores stop entering deep sleep states.
+/// The record rates at which latency is measured. At the lowest rate the cores sleep between records, and at the
+/// highest the lane always has a write group in flight. Latency drops steeply above the lowest rate, because the cores
+/// stop entering deep sleep states.
 const RATES: [u64; 4] = [500, 1250, 4000, 16_000];
 const ROUNDS: usize = 3;
 pub const STEPS: u64 = 1 + (ROUNDS * (RATES.len() + RECORD_BYTES.len())) as u64;

@@ -98,7 +98,8 @@ pub fn measure(
     Ok(disk)
 }
 
-/// Both fsync methods for a write pattern are listed consecutively, so that they find the disk in the same condition.
+/// Returns the write patterns to measure. Both fsync methods for a pattern are listed consecutively, so that they find
+/// the disk in the same condition.
 fn commit_shapes() -> Vec<(FileState, u64, u64, FlushMethod)> {
     let mut shapes = Vec::new();
     for bytes in [BLOCK_BYTES, 64 << 10, COMMIT_BYTES_MAX] {

@@ -21,7 +21,7 @@ pub enum Operation {
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Pattern {
-    /// Sequential. The job ends early at the end of the range.
+    /// Sequential access. The job ends early if it reaches the end of the range.
     Once,
     /// Sequential, wrapping around at the end of the range.
     Cyclic,

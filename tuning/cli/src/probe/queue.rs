@@ -74,7 +74,7 @@ impl<'a> Queue<'a> {
         }
     }
 
-    /// Waits for a call, and returns those that are complete.
+    /// Waits until at least one call is complete, and returns all completed calls.
     pub fn completions(&mut self) -> io::Result<Vec<Completion>> {
         match &mut self.0 {
             Kind::IoUring { ring, in_flight, .. } => {
@@ -133,7 +133,8 @@ impl Call {
     }
 }
 
-/// Random bytes, since some disks compress or skip zeros. One block longer than a transfer, to allow for alignment.
+/// A buffer of random bytes, since some disks compress or skip zeros. It is one block longer than a transfer, to allow
+/// for alignment.
 struct Buffer(Vec<u8>);
 
 impl Buffer {

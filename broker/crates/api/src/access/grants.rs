@@ -60,7 +60,7 @@ struct GrantedRange {
 }
 
 impl Grants {
-    /// Without a pool, only a few permissions are cached.
+    /// Creates empty grants for a subject. Until they are given a pool, only a few permissions are cached.
     pub fn new(subject: Subject) -> Self {
         Self { subject, ..Self::default() }
     }
@@ -71,7 +71,7 @@ impl Grants {
         Self { share: PoolShare::new(pool, pool_bytes_max), ..self }
     }
 
-    /// `None` before the login.
+    /// The session's subject, or `None` before the login.
     pub fn subject(&self) -> Option<&Subject> {
         Some(&self.subject).filter(|subject| **subject != Subject::Unauthenticated)
     }
@@ -196,7 +196,7 @@ impl Grants {
         self.rights(metadata).require(Operation::Read, ResourceKind::Group, name)?;
         self.adopt_version(metadata);
         if !is_listed {
-            // The name is not validated yet, so it may have any length.
+            // Check the name's length, because the name has not been validated yet.
             if self.groups.len() < GROUPS_MAX
                 && name.len() <= GROUP_NAME_BYTES_MAX
                 && self.reserve(GROUP_BYTES + name.len())

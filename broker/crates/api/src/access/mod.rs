@@ -32,8 +32,8 @@ use crate::{Batch, Request};
 #[derive(Debug)]
 pub struct Allowed {
     request: Request,
-    /// For a produce request this is [`Subject::Unauthenticated`], because the produce handler checks no further
-    /// permissions.
+    /// The subject that made the request. For a produce request this is [`Subject::Unauthenticated`], because the
+    /// produce handler checks no further permissions.
     subject: Subject,
 }
 

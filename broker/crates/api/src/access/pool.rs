@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// A session may use this much without the pool, so an ordinary client can cache its grants even if the pool is
-/// exhausted.
+/// Bytes that a session may use without drawing on the pool, so that an ordinary client can cache its grants even if
+/// the pool is exhausted.
 const OWN_BYTES: usize = 512;
 
 /// Counts the bytes that the grants of all sessions take beyond their own small allowance. Clones share the count.

@@ -22,7 +22,7 @@ impl<'a> Rights<'a> {
         Self { subject, metadata }
     }
 
-    /// Whether the subject may do this to the resource with this name, which need not exist.
+    /// Whether the subject may perform the operation on the resource with this name, which need not exist.
     pub fn allows(self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
         let Subject::User { principal, address } = self.subject else {
             return self.subject.is_unlimited();
@@ -34,7 +34,7 @@ impl<'a> Rights<'a> {
         self.allows(operation, ResourceKind::Topic, name)
     }
 
-    /// Whether the subject may do this to a group, or to a queue.
+    /// Whether the subject may perform the operation on a group or a queue.
     pub fn on_group(self, operation: Operation, name: &str) -> bool {
         self.allows(operation, ResourceKind::Group, name)
     }
@@ -43,14 +43,15 @@ impl<'a> Rights<'a> {
         self.allows(operation, ResourceKind::Cluster, CLUSTER_NAME)
     }
 
-    /// Whether the subject may do this to a partition's topic. No rule allows anything for an unknown partition.
+    /// Whether the subject may perform the operation on a partition's topic. No rule allows anything for an unknown
+    /// partition.
     pub fn on_partition(self, operation: Operation, partition: PartitionId) -> bool {
         let topic = || self.metadata.topic_of(partition);
         self.subject.is_unlimited()
             || topic().is_some_and(|topic| self.on_topic(operation, &topic.name))
     }
 
-    /// Whether the subject may do this to all resources of a kind, without any exception.
+    /// Whether the subject may perform the operation on all resources of a kind, without any exception.
     pub fn on_every(self, operation: Operation, kind: ResourceKind) -> bool {
         let Subject::User { principal, address } = self.subject else {
             return self.subject.is_unlimited();
@@ -58,7 +59,7 @@ impl<'a> Rights<'a> {
         self.metadata.access().allows_every(principal, *address, operation, kind)
     }
 
-    /// Whether the subject may do this to at least one resource of a kind.
+    /// Whether the subject may perform the operation on at least one resource of a kind.
     pub fn on_some(self, operation: Operation, kind: ResourceKind) -> bool {
         let Subject::User { principal, address } = self.subject else {
             return self.subject.is_unlimited();
@@ -66,7 +67,8 @@ impl<'a> Rights<'a> {
         self.metadata.access().allows_some(principal, *address, operation, kind)
     }
 
-    /// Limits a change to a topic or to a group's configs to the share of the subject's account. Admins have no limit.
+    /// Makes a topic change or a group config change count against the share of the subject's account. Admins have no
+    /// limit.
     pub fn within_share(self, change: Change) -> Change {
         let is_admin = match self.subject {
             Subject::Superuser => true,
@@ -137,7 +139,7 @@ impl<'a> Rights<'a> {
     }
 
     pub(super) fn denial(self, operation: Operation, kind: ResourceKind, name: &str) -> Denial {
-        // The name is not validated yet, so it may have any length.
+        // Truncate the name, because it has not been validated yet and may have any length.
         let name = &name[..name.floor_char_boundary(access::RESOURCE_NAME_BYTES_MAX)];
         let details = self.subject.principal().map(|principal| access::Denial {
             principal: principal.clone(),
@@ -167,7 +169,7 @@ impl Denial {
         self.details.as_ref()
     }
 
-    /// The topic's name, if the details omit it. Only the audit log may see it.
+    /// The topic's name, if the details omit it. The name may be shown only in the audit log.
     pub(crate) fn hidden_name(&self) -> Option<&str> {
         self.hidden_name.as_deref()
     }

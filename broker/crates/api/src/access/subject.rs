@@ -73,8 +73,8 @@ impl Subject {
         matches!(self, Self::Unsecured(_) | Self::Superuser)
     }
 
-    /// Whether requests skip the check. The superuser's requests always pass, but are still checked so that they appear
-    /// in the audit log.
+    /// Whether this subject's requests skip the permission check. The superuser's requests always pass, but are still
+    /// checked so that they appear in the audit log.
     #[inline]
     pub(super) fn is_unchecked(&self) -> bool {
         matches!(self, Self::Unsecured(_))
@@ -111,7 +111,7 @@ impl Field for Subject {
             3 => {
                 let principal = Principal::parse(reader.text()?).or(Err(DecodeError))?;
                 let stored = reader.address()?;
-                // Each subject has only one encoding.
+                // Reject an address that has anything besides the IP, so that each subject has only one encoding.
                 let is_plain = stored == SocketAddr::new(stored.ip(), 0);
                 is_plain.then(|| Self::User { principal, address: stored.ip() }).ok_or(DecodeError)
             }

@@ -49,7 +49,7 @@ fn describe(operate: &BucketOperate) -> ChangeDescription {
     let change = ChangeDescription::of_cluster;
     match operate.action {
         BucketAction::Attach => {
-            // An invalid URL may contain a secret (I22).
+            // Log the URL only if it is valid, because an invalid URL may contain a secret (I22).
             let url = check_bucket_url(&operate.url).ok().map(|()| &operate.url);
             change("attach bucket")
                 .with_some("url", url)

@@ -34,7 +34,8 @@ declare!(Health {
 pub(super) struct LiveViewRequest;
 
 declare!(LiveViewRequest {
-    // Only the Kafka translation layer gets the view, and it filters what it shows.
+    // No permission is needed, because only the Kafka translation layer gets the view, and that layer filters what it
+    // shows to the client.
     rights: |_, _| Ok(()),
     cost: |_| Cost::Request,
     validate: |_| Ok(()),
@@ -146,7 +147,7 @@ fn describe_operation(operation: &Operation) -> ChangeDescription {
     }
 }
 
-/// Leaves out the verifiers (I22).
+/// Describes an edit for the logs, leaving out the verifiers (I22).
 fn describe_edit(edit: &AccessEdit) -> ChangeDescription {
     let of_user = |operation| ChangeDescription::new(operation, format!("User:{}", edit.subject()));
     let of_rule = |operation, rule: &Rule| {

@@ -1,6 +1,6 @@
 //! Requests about consumer groups, in both protocols.
 //!
-//! The coordinator filters the topics in its responses and the groups in a list, so those need no permission check
+//! The coordinator filters the topics in its responses and the groups in a list, so neither needs a permission check
 //! here.
 
 use corelog_controller::{GroupConfigEdit, View};
@@ -122,8 +122,8 @@ declare!(GroupAlter {
     rights: |alter, check| {
         check.group(AlterConfigs, &alter.group)?;
 
-        // The dead-letter topic receives records from any topic that the group reads, now or later. Setting it
-        // therefore requires Read on all topics.
+        // The dead-letter topic receives records from any topic that the group reads, now or later. Setting a
+        // dead-letter topic therefore requires Read on all topics.
         for target in alter.edits.iter().filter_map(GroupConfigEdit::dead_letter_topic) {
             check.every(Read, Topic)?;
             check.topic(Write, target)?;

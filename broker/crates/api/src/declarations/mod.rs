@@ -101,16 +101,16 @@ trait AdminDeclaration: Declaration {
     fn route(&self) -> AdminRoute;
     fn freshness(&self, view: &View) -> Freshness;
 
-    /// Only requests with long lists need to declare this.
+    /// Estimates the memory used by the request's lists. Only requests with long lists need to override this.
     fn heap_bytes(&self) -> usize {
         0
     }
 }
 
-/// What a request costs against its user's quotas. A request is throttled only by the quotas that it is charged to.
+/// The cost of a request against its user's quotas. A request is throttled only by the quotas that it is charged to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cost {
-    /// Nothing. Heartbeats, commits and acknowledgments are free, so a user over quota keeps its group members and
+    /// No cost. Heartbeats, commits and acknowledgments are free, so a user over quota keeps its group members and
     /// leases.
     Free,
     /// One request.
@@ -126,8 +126,8 @@ pub enum Cost {
 pub enum AdminRoute {
     /// The client's shard responds immediately.
     Here,
-    /// The response comes from the view. On a standalone broker any shard can respond. In a cluster shard 0 does,
-    /// because it can confirm the view.
+    /// The response comes from the view. On a standalone broker any shard can respond. In a cluster shard 0 responds,
+    /// because it can confirm that the view is current.
     View,
     /// Shard 0, which hosts the controller and has links to all brokers.
     Controller,
@@ -153,8 +153,8 @@ pub enum Freshness {
     CaughtUp,
     /// The broker has caught up. In a cluster, a quorum has also confirmed the view after the request arrived.
     Confirmed,
-    /// `Confirmed` in a cluster, and `Any` on a standalone broker, whose controller rejects the changes that it cannot
-    /// make.
+    /// Acts as `Confirmed` in a cluster. On a standalone broker it acts as `Any`, because the controller there rejects
+    /// any change that it cannot make.
     ConfirmedUnlessAlone,
 }
 
@@ -192,7 +192,7 @@ impl Request {
     #[inline(always)]
     pub fn validate(&self) -> Result<(), Invalid> {
         match self {
-            // Avoids an indirect call per batch.
+            // Match produce requests directly, to avoid an indirect call per batch.
             Self::Produce(produce) => produce.validate(),
             Self::Fetch(fetch, dialect) => {
                 records::validate_fetch_size(fetch, dialect)?;

@@ -41,7 +41,7 @@ declare!(QueueWatch {
 declare!(QueueConfigure {
     rights: |configure, check| {
         check.group(if configure.replace { AlterConfigs } else { Read }, &configure.queue)?;
-        // A restart can finish jobs, as a purge does.
+        // A restart needs Delete, because it can finish jobs, just as a purge does.
         if configure.restart {
             check.group(Delete, &configure.queue)?;
         }
@@ -98,7 +98,7 @@ declare!(QueueEdit {
 
 declare!(QueueDescribe {
     rights: |describe, check| {
-        // The handler filters the list of all queues.
+        // An empty name lists all queues. That needs no group permission, because the handler filters the list.
         if !describe.queue.is_empty() {
             check.group(Describe, &describe.queue)?;
         }

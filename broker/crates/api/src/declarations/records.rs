@@ -12,11 +12,11 @@ declare!(ProduceRequest {
     rights: |produce, check| check.partitions(Write, [produce.header.partition]),
     cost: |produce| match produce.batch {
         Batch::Received { piece, .. } => Cost::Write { bytes: piece.len.into() },
-        // The client's shard has already charged for it.
+        // The client's shard has already charged for a forwarded batch.
         Batch::Forwarded(_) => Cost::Free,
     },
-    // A batch that has to wait is dispatched many times, so it is not validated here. The handler validates it when it
-    // is ready to accept it.
+    // A batch that has to wait is dispatched many times, so it is not validated here. The handler validates the batch
+    // when it is ready to accept the batch.
     validate: |_| Ok(()),
     audit: |_, _| None,
 });
@@ -78,7 +78,7 @@ pub(super) fn validate_fetch_size(fetch: &Fetch, dialect: &FetchDialect) -> Resu
 
 fn validate_distinct_partitions(fetch: &Fetch) -> Result<(), Invalid> {
     let ids = || fetch.partitions.iter().map(|wanted| wanted.partition);
-    // Most clients send the partitions in order, which needs no copy.
+    // Most clients send the partitions in order, and then the list need not be copied and sorted.
     if ids().is_sorted_by(|one, next| one < next) {
         return Ok(());
     }

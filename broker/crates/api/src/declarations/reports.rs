@@ -136,7 +136,7 @@ declare!(Directories {
         check.partitions_unless_deleted(Describe, partitions.iter().copied())
     },
     cost: |_| Cost::Request,
-    // Without partitions, the request asks for the directories alone.
+    // An empty partition list is valid, and asks for the directories alone.
     validate: |partitions| validate_partition_count(partitions.len().max(1)),
     audit: |_, _| None,
     route: AdminRoute::EveryShard(Report { add: add_directories, needs_all_shards: true }),

@@ -19,7 +19,7 @@ const INVALID_NAME: Refusal =
     Refusal::new(ErrorCode::InvalidTopic, "a topic name has 1 to 249 characters of [a-zA-Z0-9._-]");
 
 declare!(TopicList {
-    // The handler filters the list.
+    // No permission is needed, because the handler filters the list.
     rights: |_, _| Ok(()),
     cost: |_| Cost::Request,
     validate: |_| Ok(()),
@@ -35,8 +35,8 @@ declare!(TopicDescribe {
     audit: |_, _| None,
     route: AdminRoute::View,
     freshness: |describe, view| match view.topic(&describe.name) {
-        // If a standalone broker's metadata is damaged, the topics that it still knows must stay readable, because no
-        // other broker has a replica of them.
+        // If a standalone broker's metadata is damaged, the topics that the broker still knows must stay readable,
+        // because no other broker has a replica of them.
         Some(_) => Freshness::ConfirmedUnlessAlone,
         None => Freshness::Confirmed,
     },
@@ -217,7 +217,7 @@ fn validate_changed_topic(name: &str) -> Result<(), Invalid> {
     if is_state_topic(name) {
         return Err(INTERNAL_TOPIC.into());
     }
-    // A long name does not fit in the encoding of a change.
+    // Reject an invalid name here, because a long name would not fit in the encoding of a change.
     if !is_valid_name(name) {
         return Err(Refusal::new(ErrorCode::UnknownTopic, "unknown topic").into());
     }

@@ -63,7 +63,8 @@ declare!(Write {
 });
 
 declare!(TransactionList {
-    // The coordinator filters the list of all ids, and the partitions in it.
+    // An empty id lists all transactional ids. That needs no permission, because the coordinator filters the ids and
+    // their partitions.
     rights: |list, check| match list.id.as_str() {
         "" => Ok(()),
         id => check.transactional_id(Describe, id),

@@ -12,7 +12,8 @@ use super::require;
 /// Maximum length of the client id and of the host that a group stores for a member.
 pub const CLIENT_TEXT_BYTES_MAX: usize = 249;
 
-/// A share group has the same name as its queues.
+/// The naming rule for share groups. It is the rule for queue names, because a share group has the same name as its
+/// queues.
 pub const SHARE_GROUP_NAME_RULE: &str =
     "the name of a share group has 1 to 249 letters, digits and characters of ._-:@+=";
 
@@ -33,13 +34,13 @@ pub enum ConsumerRequest {
 /// A request about a share group (KIP-932). The group's topics are those on which it may have queues.
 #[derive(Clone, Debug)]
 pub enum ShareRequest {
-    /// Carries no instance id, pattern, assignor or owned partitions.
+    /// A share group heartbeat, which carries no instance id, pattern, assignor or owned partitions.
     Heartbeat(ConsumerHeartbeat),
     Describe,
     Topics,
-    /// Creates the group if necessary. Rejected while the group has members.
+    /// Adds topics to the group, and creates the group if necessary. Rejected while the group has members.
     AddTopics(Vec<TopicId>),
-    /// Rejected while the group has members, even if the list is empty.
+    /// Removes topics from the group. Rejected while the group has members, even if the list is empty.
     RemoveTopics(Vec<TopicId>),
 }
 
@@ -50,7 +51,8 @@ pub enum ConsumerReply {
     OffsetsChanged {
         refused: Vec<PartitionId>,
     },
-    /// Ordered by partition. `more` means that the reply is full and more offsets follow.
+    /// One page of committed offsets, ordered by partition. `more` means that the reply is full and more offsets
+    /// follow.
     Offsets {
         offsets: Vec<CommittedOffset>,
         more: bool,
@@ -78,13 +80,14 @@ pub struct MemberClaim {
 #[derive(Clone, Debug)]
 pub struct OffsetCommit {
     pub member: MemberClaim,
-    /// Applied in this order.
+    /// The offset changes, which are applied in this order.
     pub changes: Vec<OffsetChange>,
 }
 
 #[derive(Clone, Debug)]
 pub enum OffsetChange {
-    /// The `lost` field is ignored, because the coordinator keeps the count of lost records that it has already stored.
+    /// Sets a partition's offset. The `lost` field is ignored, because the coordinator keeps the lost-record count that
+    /// it has already stored.
     Set(CommittedOffset),
     Remove(PartitionId),
 }
@@ -94,7 +97,7 @@ pub enum OffsetChange {
 pub struct OffsetFetch {
     /// A KIP-848 member identifies itself, and gets offsets only in its current epoch.
     pub member: Option<MemberClaim>,
-    /// Sorted. `None` means all partitions.
+    /// The partitions to fetch offsets for, sorted. `None` means all partitions.
     pub partitions: Option<Vec<PartitionId>>,
     /// Lowest partition to return.
     pub first: PartitionId,
@@ -110,7 +113,7 @@ pub struct ConsumerHeartbeat {
     pub rack: Option<String>,
     pub rebalance_timeout_ms: Option<u32>,
     pub topics: Option<Vec<String>>,
-    /// An empty string removes the pattern.
+    /// The subscription pattern. An empty string removes the pattern.
     pub pattern: Option<String>,
     pub assignor: Option<Assignor>,
     /// The partitions that the member has not released.
@@ -149,7 +152,7 @@ pub struct ConsumerHeartbeatReply {
 pub struct AssignedTopic {
     pub id: TopicId,
     pub name: String,
-    /// Ascending.
+    /// The partition numbers, in ascending order.
     pub indexes: Vec<u32>,
 }
 
@@ -170,7 +173,7 @@ pub struct ConsumerMember {
     pub id: String,
     pub instance: String,
     pub rack: String,
-    /// [`GroupHeartbeat::RESTART`] for a static member that is away.
+    /// The member's epoch, or [`GroupHeartbeat::RESTART`] for a static member that is away.
     pub epoch: i32,
     pub client_id: String,
     pub client_host: String,

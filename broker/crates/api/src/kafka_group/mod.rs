@@ -27,7 +27,7 @@ pub enum KafkaGroupRequest {
 pub enum KafkaGroupReply {
     Classic(ClassicReply),
     Consumer(ConsumerReply),
-    /// Ordered by name. `more` means that more groups follow.
+    /// One page of groups, ordered by name. `more` means that more groups follow.
     Listed {
         groups: Vec<ListedGroup>,
         more: bool,
@@ -38,7 +38,7 @@ pub enum KafkaGroupReply {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedGroup {
     pub name: String,
-    /// For example `consumer` or `connect`. Empty for a group that has only ever had offsets.
+    /// The protocol type, such as `consumer` or `connect`. Empty for a group that has only ever had offsets.
     pub protocol_type: String,
     /// `classic`, `consumer` or `share`.
     pub group_type: &'static str,

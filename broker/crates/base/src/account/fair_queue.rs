@@ -119,7 +119,7 @@ struct Level<K, B> {
     /// credit while idle.
     virtual_time: u64,
     flows: BTreeMap<K, Flow<B>>,
-    /// Each flow is in one of these sets, keyed by its start time.
+    /// The flows with waiting items, keyed by start time. Every other flow is in `idle`.
     waiting: BTreeSet<(u64, K)>,
     idle: BTreeSet<(u64, K)>,
 }

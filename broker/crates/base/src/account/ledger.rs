@@ -11,7 +11,8 @@ use super::{Account, Tenant, share};
 /// Number of accounts that a report samples in addition to the large ones. Clients can create any number of small
 /// accounts.
 const SAMPLED_ACCOUNTS_MAX: usize = 512;
-/// Tenants are users and addresses, so there are far fewer of them.
+/// Number of tenants that a report samples. Tenants are users and addresses, so there are far fewer of them than
+/// accounts.
 const SAMPLED_TENANTS_MAX: usize = 8_192;
 
 /// The purpose of a charge. It tells the operator what an account holds, and has no effect on the share.
@@ -64,7 +65,7 @@ pub struct Ledger(Rc<Balances>);
 struct Balances {
     capacity: usize,
     held: Cell<usize>,
-    /// Both tables have an entry only as long as a charge refers to it.
+    /// The balance of each account. This table and `tenants` keep an entry only as long as a charge refers to it.
     accounts: RefCell<BTreeMap<Account, Rc<Balance>>>,
     tenants: RefCell<BTreeMap<Tenant, Rc<Cell<usize>>>>,
     /// The accounts that were large at any time since the last report.
@@ -82,12 +83,12 @@ struct Balance {
     is_listed_as_large: Cell<bool>,
 }
 
-/// A snapshot of what one account holds.
+/// A snapshot of the amounts that one account holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holding {
     pub account: Account,
     pub held: usize,
-    /// In the order of [`Use::ALL`].
+    /// The amount held for each use, in the order of [`Use::ALL`].
     pub held_by_use: [usize; Use::ALL.len()],
     /// The amount that the account may still add.
     pub room: usize,

@@ -138,7 +138,7 @@ impl Field for Account {
                 let stored = reader.address()?;
                 let name = reader.text()?;
 
-                // Each account has only one encoding.
+                // Reject an address that has anything besides the IP, so that each account has only one encoding.
                 let address = stored.ip();
                 if stored != SocketAddr::new(address, 0) || name.len() > APPLICATION_BYTES_MAX {
                     return Err(DecodeError);

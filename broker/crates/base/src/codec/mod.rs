@@ -29,7 +29,7 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(format: u8, tag: u8) -> Self {
-        // Most bodies fit, and then need a single allocation.
+        // Most bodies fit in 64 bytes, and so need only a single allocation.
         let mut bytes = Vec::with_capacity(64);
         bytes.extend_from_slice(&[0, 0, 0, 0, format, tag, 0, 0]);
         Self { bytes }
@@ -53,7 +53,7 @@ impl Writer {
     pub fn u64(&mut self, value: u64) {
         self.bytes.extend_from_slice(&value.to_le_bytes());
     }
-    /// Encodes `None` as 0. Only for settings that cannot be 0.
+    /// Writes an optional value, with `None` encoded as 0. Use this only for settings that cannot be 0.
     pub fn optional(&mut self, value: Option<u64>) {
         self.u64(value.unwrap_or(0));
     }
@@ -61,12 +61,12 @@ impl Writer {
         self.u16(u16::try_from(text.len()).expect("names are short"));
         self.bytes.extend_from_slice(text.as_bytes());
     }
-    /// Length as u32, then the bytes.
+    /// Writes the length as a u32, then the bytes.
     pub fn bytes(&mut self, bytes: &[u8]) {
         self.u32(u32::try_from(bytes.len()).expect("far less than 4 GiB"));
         self.bytes.extend_from_slice(bytes);
     }
-    /// Tag 4, IPv4 address and port; or tag 6, IPv6 address, port, flow label and scope.
+    /// Writes tag 4, the IPv4 address and the port, or tag 6, the IPv6 address, the port, the flow label and the scope.
     pub fn address(&mut self, address: SocketAddr) {
         match address {
             SocketAddr::V4(address) => {
@@ -336,7 +336,7 @@ impl<V: Variants> Field for V {
     }
 }
 
-/// Count as u32, then the elements.
+/// Encoded as a u32 count, followed by the elements.
 impl<T: Field> Field for Vec<T> {
     fn write(&self, writer: &mut Writer) {
         writer.u32(u32::try_from(self.len()).expect("far fewer elements"));
@@ -348,7 +348,7 @@ impl<T: Field> Field for Vec<T> {
     }
 }
 
-/// `None` is encoded as the default, such as 0. Only for values that cannot be the default.
+/// `None` is encoded as the default, such as 0. Use this only for values that cannot equal the default.
 impl<T: Field + Default + PartialEq> Field for Option<T> {
     fn write(&self, writer: &mut Writer) {
         writer.put(self.as_ref().unwrap_or(&T::default()));

@@ -51,7 +51,7 @@ pub struct ListedObject {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BucketError {
     pub kind: BucketErrorKind,
-    /// The object or folder.
+    /// Name of the object or folder that the failed request was for.
     pub name: Box<str>,
     /// One line for the operator, without credentials. May be empty.
     pub cause: Box<str>,

@@ -29,8 +29,8 @@ impl RemoteAddr {
     }
 }
 
-/// The name of a listener. Brokers advertise to a client the addresses of the listeners with the same name as the one
-/// it connected through.
+/// The name of a listener. When a client connects through a listener, it is given the addresses of the brokers'
+/// listeners with the same name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct ListenerName([u8; Self::BYTES_MAX]);
 
@@ -79,11 +79,12 @@ pub enum Transport {
 /// The parts of a client certificate from which its principal can be derived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CertificateNames {
-    /// In RFC 2253 format, as Java prints it: `CN=shop,OU=prod,O=acme`.
+    /// The certificate's subject in RFC 2253 format, as Java prints it: `CN=shop,OU=prod,O=acme`.
     pub subject: String,
-    /// `None` unless the subject has exactly one common name. With two, different programs would pick different ones.
+    /// The subject's common name, or `None` unless there is exactly one. If there were two, different programs would
+    /// pick different names.
     pub common_name: Option<String>,
-    /// `None` unless the subject alternative names include exactly one URI.
+    /// The URI among the subject alternative names, or `None` unless there is exactly one.
     pub uri: Option<String>,
 }
 

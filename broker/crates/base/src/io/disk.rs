@@ -64,8 +64,8 @@ pub enum DiskRequest {
     List { path: DiskPath },
     /// Opens an existing file for direct reads and writes.
     Open { file: FileId, path: DiskPath },
-    /// Creates a file of `bytes` with space reserved (reads as zeros, extents unwritten).
-    /// Fails with `Exists` if there is one. Not durable until `Flush` and `SyncFolder`.
+    /// Creates a file of `bytes` bytes. Its space is reserved as unwritten extents, which read as zeros. Fails with
+    /// `Exists` if the file already exists. The file is not durable until `Flush` and `SyncFolder` have completed.
     Create { file: FileId, path: DiskPath, bytes: u64 },
     /// Reads `len` bytes at `position` into the start of the slot.
     Read { file: FileId, position: u64, slot: Slot, len: u32 },
@@ -91,7 +91,7 @@ pub enum DiskRequest {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskDone {
     Done,
-    /// `Open`: the file's size.
+    /// The result of `Open`, with the file's size.
     Opened {
         bytes: u64,
     },

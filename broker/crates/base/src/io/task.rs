@@ -16,7 +16,7 @@ pub struct Task(Box<dyn FnOnce() -> u64 + Send>);
 pub struct Pending<T>(Arc<OnceLock<T>>);
 
 impl Task {
-    /// `compute` records its work in an effort counter that has no limit.
+    /// Creates a task and the handle to its result. `compute` records its work in an effort counter that has no limit.
     pub fn new<T: Send + Sync + 'static>(
         compute: impl FnOnce(&mut Effort) -> T + Send + 'static,
     ) -> (Self, Pending<T>) {

@@ -28,7 +28,7 @@ pub struct Credential {
 /// and iterations.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Credentials {
-    /// Sorted by mechanism. The current credential comes before the previous one.
+    /// The credentials, sorted by mechanism. The current credential comes before the previous one.
     list: Vec<Credential>,
 }
 
@@ -55,8 +55,8 @@ impl Credentials {
         self.of(mechanism).filter(move |credential| now < credential.valid_until)
     }
 
-    /// When a credential expires, which is `Wall(i64::MAX)` for a current one. Returns `None` if the user does not have
-    /// it.
+    /// Returns when a credential expires, which is `Wall(i64::MAX)` for a current credential. Returns `None` if the
+    /// user has no credential with this id.
     pub fn valid_until(&self, id: CredentialId) -> Option<Wall> {
         let found = self.list.iter().find(|credential| credential.id == id);
         found.map(|credential| credential.valid_until)
@@ -93,8 +93,8 @@ impl Credentials {
     }
 
     /// Like [`Self::set`], for a request that covers only one mechanism. If the request replaces a password, the other
-    /// mechanism's credentials with ids up to `last_old` are removed too. They may have been derived from the old
-    /// password, which may have leaked.
+    /// mechanism's credentials with ids up to `last_old` are removed too. Those credentials may have been derived from
+    /// the old password, which may have leaked.
     ///
     /// Setting a password for one mechanism and then the other keeps both credentials, because the second request
     /// replaces nothing.

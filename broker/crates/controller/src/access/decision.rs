@@ -27,9 +27,9 @@ use crate::topic::AUDIT_TOPIC;
 /// Whether an operation is allowed, and why.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Decision<'a> {
-    /// Denied, because no rule allows it.
+    /// Denied, because no rule allows the operation.
     NoRule,
-    /// This rule allows or denies it.
+    /// This rule allows or denies the operation.
     Rule(&'a Rule),
     /// Allowed for members of this role.
     BuiltInRole(BuiltInRole),
@@ -147,8 +147,8 @@ impl AccessTable {
         self.built_in_roles(principal).any(|role| role == BuiltInRole::Admin)
     }
 
-    /// Even an admin can neither forge nor remove audit log lines. The brokers write them using the cluster key, which
-    /// is exempt from ACL rules.
+    /// Returns a principal's permissions on the audit log. Even an admin can neither forge nor remove audit log lines.
+    /// The brokers write the lines using the cluster key, which is exempt from ACL rules.
     fn rights_on_audit(&self, principal: &Principal) -> Operations {
         match self.is_admin(principal) {
             true => {
@@ -225,7 +225,7 @@ fn allows(rule: &Rule, operation: Operation) -> bool {
     rule.permission == Permission::Allow && rule.operations().contains(operation)
 }
 
-/// A rule that denies one operation also denies [`Operation::All`].
+/// Whether a Deny rule covers the operation. A rule that denies one operation also denies [`Operation::All`].
 fn denies(rule: &Rule, operation: Operation) -> bool {
     rule.permission == Permission::Deny
         && rule.operations().intersection(operation.into()) != Operations::NONE

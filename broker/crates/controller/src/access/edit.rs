@@ -23,8 +23,8 @@ pub enum AccessError {
     UserExists,
     /// No member of the `admin` role would be able to log in.
     LastAdmin,
-    /// The previous password should be kept, but the new one has a different salt, a different iteration count or fewer
-    /// mechanisms.
+    /// The change asks to keep the previous password, but the new password has a different salt, a different iteration
+    /// count or fewer mechanisms.
     OtherSalt,
     /// A principal would have more than [`ROLES_PER_MEMBER_MAX`] roles.
     TooManyRoles,
@@ -84,7 +84,8 @@ impl AccessTable {
             edit.check().or(Err(AccessError::Invalid))?;
             next.edit(edit, now, self.last_credential)?;
         }
-        // A change may remove a user's only verifier and then set another one. That user keeps its permissions.
+        // Remove the permissions of deleted users only after all edits. A change may remove a user's only verifier and
+        // then set another one, and that user must keep its permissions.
         for edit in edits {
             if let AccessEdit::RemoveVerifier { name, .. } = edit
                 && !next.users.contains_key(name.as_str())
@@ -114,7 +115,7 @@ impl AccessTable {
         self.roles.keys().any(|member| self.is_admin(member) && can_log_in(member))
     }
 
-    /// `last_old` is the highest credential id before the change that this edit belongs to.
+    /// Applies one edit. `last_old` is the highest credential id before the change that this edit belongs to.
     fn edit(
         &mut self,
         edit: &AccessEdit,

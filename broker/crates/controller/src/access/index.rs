@@ -13,7 +13,7 @@ type RulesByName = RedBlackTreeMapSync<Box<str>, Arc<Vec<Rule>>>;
 /// All rules, indexed by principal, then by kind, pattern type and name. This matches the sort order of [`Rule`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct RuleIndex {
-    /// Contains only principals that have rules.
+    /// The rules of each principal. Principals without rules have no entry.
     by_principal: RedBlackTreeMapSync<Principal, PrincipalRules>,
     /// Number of rules that name a host.
     host_rules: usize,

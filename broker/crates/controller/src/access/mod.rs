@@ -42,7 +42,7 @@ pub struct AccessTable {
     quotas: RedBlackTreeMapSync<QuotaEntity, Arc<Vec<Quota>>>,
     /// The existing topics that each principal has created, sorted and never empty.
     created: RedBlackTreeMapSync<Principal, Arc<Vec<TopicId>>>,
-    /// `None` until a broker with `tls.client_ca` has run.
+    /// How certificates map to principals. `None` until a broker with `tls.client_ca` has run.
     naming: Option<CertificateNaming>,
     /// Total size of all entries in a snapshot.
     stored_bytes: usize,

@@ -62,8 +62,8 @@ impl AccessTable {
         self.created.get(creator).map_or(&[], |topics| topics.as_slice())
     }
 
-    /// Returns `None` if the topic was created by a broker, by a holder of the cluster key, or by a user who has since
-    /// been deleted.
+    /// Returns the creator of a topic, or `None` if the topic was created by a broker, by a holder of the cluster key,
+    /// or by a user who has since been deleted.
     pub(crate) fn creator_of(&self, topic: TopicId) -> Option<&Principal> {
         let found = self.created.iter().find(|(_, topics)| topics.binary_search(&topic).is_ok());
         found.map(|(creator, _)| creator)

@@ -126,7 +126,7 @@ impl ConfigKey {
     }
 
     /// The keys that Kafka also has. The Kafka port neither shows nor changes any other key, so that Kafka tools see no
-    /// config drift. The exception is `pool`, which they can set at creation and then read.
+    /// config drift. The exception is `pool`, which Kafka tools can set at creation and then read.
     pub fn all_of_kafka() -> impl Iterator<Item = Self> {
         Self::all().filter(|key| key.is_of_kafka())
     }
@@ -179,7 +179,7 @@ impl ConfigKey {
     /// Validates a value, and returns the canonical form that is stored: `+07` becomes `7`, and `TRUE` becomes `true`.
     pub(super) fn normalize(self, value: &str) -> Result<Box<str>, ConfigError> {
         let fits = |value: &String| value.len() <= STRING_BYTES_MAX;
-        // Also check the length up front, because it bounds the work for a list.
+        // Check the length before normalizing too, to bound the work spent on a list.
         let normal = match value.len() <= STRING_BYTES_MAX {
             true => self.definition().rule.normalize(value.trim()).filter(fits),
             false => None,

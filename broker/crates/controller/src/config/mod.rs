@@ -22,7 +22,7 @@ use crate::topic::TopicSettings;
 /// The configs that are set for one topic. Every other config has its default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TopicConfigs {
-    /// Sorted by key, without duplicates. The values are valid and normalized.
+    /// The configs, sorted by key and without duplicates. The values are valid and normalized.
     entries: Vec<(ConfigKey, Box<str>)>,
 }
 
@@ -31,7 +31,7 @@ pub struct TopicConfigs {
 pub struct ConfigEdit {
     key: ConfigKey,
     action: ConfigAction,
-    /// Normalized. Empty for a deletion.
+    /// The normalized value, or empty for a deletion.
     value: Box<str>,
 }
 
@@ -100,8 +100,8 @@ impl TopicConfigs {
         configs
     }
 
-    /// Gives a new topic the operator's default retention, unless it sets its own. Under a policy without `delete`,
-    /// this has no effect until the policy is changed.
+    /// Gives a new topic the operator's default retention, unless the topic sets its own. Under a policy without
+    /// `delete`, the retention has no effect until the policy is changed.
     pub fn with_default_retention(mut self, retention_ms: Option<u64>) -> Self {
         let key = ConfigKey::RETENTION_MS;
         if self.get(key).is_none() && retention_ms != Some(RETENTION_MS_DEFAULT) {

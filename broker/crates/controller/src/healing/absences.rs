@@ -27,7 +27,7 @@ enum Presence {
         absence: Option<Monotonic>,
     },
     AbsentSince(Monotonic),
-    /// An operator is working on the broker. Its absence is timed only from the end of the drain.
+    /// An operator has drained the broker for maintenance. Its absence is timed only from the end of the drain.
     Drained,
 }
 
@@ -52,8 +52,8 @@ impl Absences {
         self.link_lost_at.remove(&broker);
     }
 
-    /// A broker that has been back for less than `proof` is considered to be in a crash loop, and its absence
-    /// continues.
+    /// Updates the absences from the cluster status. A broker that disappears again within `proof` of its return is
+    /// considered to be in a crash loop, and its earlier absence continues.
     pub fn update(&mut self, now: Monotonic, status: &ClusterStatusReply, proof: Nanos) -> Changes {
         let before = std::mem::take(&mut self.brokers);
         let mut longest_ended = Nanos(0);
@@ -89,8 +89,8 @@ impl Absences {
             let key = (replica.broker, replica.files.disk);
             let since = before.get(&key).copied();
 
-            // After each move, a broker's disk report is missing for a few seconds. That does not mean that its disks
-            // are absent.
+            // After each replica move, a broker's disk report is missing for a few seconds. A missing report does not
+            // mean that the broker's disks are absent.
             let mut disks = status.broker(replica.broker).into_iter().flat_map(|it| &it.disks);
             let is_working =
                 disks.any(|it| it.disk == replica.files.disk && it.free_bytes.is_some());

@@ -6,9 +6,9 @@
 //! broker or disk absent ──30 s──► its vote moves (`votes.rs`) ──`replace_after`──► its replicas are lost, and rebuilt
 //! broker new or back ──the cluster is steady for a fifth of `replace_after`──► replicas and leaders are spread
 //! ```
-//! This file decides when to act, and `corelog_protocol::plan` where each replica goes. Healing never removes a broker,
-//! and never touches a drained one. All its timers are in memory, so a new controller leader restarts every wait from
-//! zero.
+//! This file decides when to act, and `corelog_protocol::plan` decides where each replica goes. Healing never removes a
+//! broker, and never touches a drained one. All its timers are in memory, so a new controller leader restarts every
+//! wait from zero.
 
 mod absences;
 mod votes;
@@ -30,8 +30,8 @@ use crate::membership::Facts;
 use crate::raft::MemberChange;
 
 const CHECK_EVERY: Nanos = Nanos::from_secs(1);
-/// Longer than a restart takes. After this time, an absent broker loses its vote, and replica copies to it are
-/// canceled. A broker that has been back for this long counts as recovered.
+/// After this time, which is longer than a restart takes, an absent broker loses its vote, and any replica copying to
+/// that broker is canceled. A broker that has been back for this long counts as recovered.
 const VOTE_PATIENCE: Nanos = Nanos::from_secs(30);
 /// A canceled or dropped step is retried after this time. Each attempt may pause its lane.
 const RETRY_AFTER: Nanos = Nanos::from_secs(30);
@@ -105,13 +105,13 @@ impl Healer {
         now >= self.next_check
     }
 
-    /// The result of the last check. The healer does not know whether an operator has paused it.
+    /// The result of the last check. The healer does not know whether an operator has paused healing.
     pub fn status(&self) -> HealingStatus {
         self.status
     }
 
-    /// Called before an operator's operation is proposed. `present` holds the current replicas of the lane that it
-    /// reassigns.
+    /// Called before an operator's operation is proposed. `present` holds the current replicas of the lane that the
+    /// operation reassigns.
     pub fn on_operation(&mut self, now: Monotonic, operation: &Operation, present: &[BrokerId]) {
         match operation {
             Operation::PauseHealing { is_paused: false } => return self.absences.accept(now),
@@ -120,7 +120,7 @@ impl Healer {
             | Operation::Erase { .. }
             | Operation::Upgrade { .. } => return,
             Operation::Replace { lane, replicas } => {
-                // The operator has taken over, and may want a different layout.
+                // Stop rebalancing, because the operator has taken over and may want a different layout.
                 self.is_sharing = false;
                 let mut leaving = present.iter().filter(|broker| !replicas.contains(broker));
                 if leaving.any(|broker| self.absences.of_broker(*broker).is_some()) {
@@ -134,7 +134,7 @@ impl Healer {
 
     /// Checks the cluster, and returns the operations to start. `is_possible` checks an operation's preconditions.
     ///
-    /// The timers keep running while healing is paused, so that it acts immediately when it is resumed.
+    /// The timers keep running while healing is paused, so that the healer acts immediately when healing is resumed.
     pub fn check(
         &mut self,
         now: Monotonic,
@@ -260,8 +260,8 @@ impl Healer {
         self.operator.take_if(|(_, seen_at)| now >= *seen_at + patience);
     }
 
-    /// `absent` holds the replicas on absent brokers and disks, with the start of each absence. `lost` holds those that
-    /// are overdue.
+    /// Decides which steps to take. `absent` holds the replicas on absent brokers and disks, with the start of each
+    /// absence. `lost` holds the replicas that have been absent for too long.
     fn decide(
         &mut self,
         now: Monotonic,

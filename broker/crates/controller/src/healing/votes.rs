@@ -24,7 +24,7 @@ pub(super) fn next_change(
 ) -> Option<Vec<MemberChange>> {
     let brokers = |ids: &[ReplicaId]| ids.iter().copied().filter_map(broker_of).collect::<Vec<_>>();
     let voters = brokers(&facts.members.voters);
-    // Unregistered members are joining or leaving, and `membership.rs` handles them first.
+    // Unregistered members are joining or leaving. Wait until `membership.rs` has handled them.
     if facts.members.is_joint() || voters.iter().any(|id| facts.state.broker(*id).is_none()) {
         return None;
     }
@@ -45,7 +45,7 @@ pub(super) fn next_change(
         }
     };
 
-    // Both the old and the new voters must commit the change.
+    // Committing the change needs a working majority of both the old and the new voters.
     let staying = group.voters.iter().copied().filter(|id| !demoted.contains(id));
     let next: Vec<BrokerId> = staying.chain(promoted).collect();
     let works = |id: BrokerId| id == facts.leader || facts.works(id);

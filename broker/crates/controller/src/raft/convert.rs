@@ -28,7 +28,7 @@ pub(super) fn changes_to_context(changes: &[MemberChange]) -> Vec<u8> {
 }
 
 fn changes_from_context(context: &[u8]) -> Result<Vec<MemberChange>, DecodeError> {
-    // The crate's own entry for leaving joint consensus.
+    // An empty context marks the entry that the crate itself appends to leave joint consensus.
     if context.is_empty() {
         return Ok(Vec::new());
     }
@@ -66,7 +66,7 @@ pub(super) fn members_to_crate(members: &Members) -> ConfState {
 }
 
 pub(super) fn members_from_crate(state: &ConfState) -> Members {
-    // The crate keeps members in maps, in no particular order.
+    // Sort the ids, because the crate keeps members in unordered maps.
     let sorted = |ids: &[u64]| {
         let mut list: Vec<ReplicaId> = ids.iter().map(|&id| ReplicaId(id)).collect();
         list.sort_unstable();

@@ -26,7 +26,7 @@ pub enum Payload {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogEntry {
-    /// Consecutive, starting at 1.
+    /// The entry's index. Indexes are consecutive, starting at 1.
     pub index: u64,
     /// Term of the leader that proposed the entry. Never decreases from one index to the next.
     pub term: u64,

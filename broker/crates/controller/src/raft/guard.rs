@@ -16,8 +16,9 @@ pub enum Refused {
     /// The sender claims entries that this leader never had.
     #[error("member {} claims entry {index}, which this leader never had", from.0)]
     AheadOfLeader { from: ReplicaId, index: u64 },
-    /// The leader knows that this member once had entries that are now missing, so its disk was lost or is an old copy.
-    /// Its votes may be lost as well, so it must not participate until it restarts with an empty disk.
+    /// The leader knows that this member once had entries that are now missing, so the member's disk was lost or is an
+    /// old copy. The member's votes may be lost as well, so it must not participate until it restarts with an empty
+    /// disk.
     #[error(
         "this replica had entry {known} and now ends at {last}: its disk was lost or is an old \
          one; start it with an empty data directory"
@@ -26,7 +27,7 @@ pub enum Refused {
     /// A snapshot of a group that does not include this member.
     #[error("a snapshot of a group without this member")]
     NotAMember,
-    /// Not ready for an election, because a required record is not durable yet.
+    /// This member is not ready for an election, because a required record is not durable yet.
     #[error("not ready for an election yet")]
     NotReady,
 }
@@ -47,7 +48,8 @@ impl LocalState {
             return Err(Refused::WrongRecipient { to: message.to });
         }
         match &message.body {
-            // The leader never sends a commit index above the entries that it knows to be here.
+            // The leader never sends a commit index above the entries that it knows this member to have. A higher index
+            // therefore means that this member has lost entries.
             PeerBody::Heartbeat { commit }
                 if message.term >= self.term && *commit > self.last_index =>
             {

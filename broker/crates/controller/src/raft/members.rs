@@ -6,7 +6,8 @@ use corelog_base::codec::{DecodeError, fields, values, variants};
 /// Upper limit on terms, indexes and ids. They increase by one at a time, so a higher value indicates corruption.
 pub(super) const NUMBER_MAX: u64 = 1 << 62;
 
-/// Upper limit of members in all roles. Twice the number of brokers, because a voter is in two sets during a change.
+/// Upper limit on members in all roles. It is twice the number of brokers, because a voter is in two sets during a
+/// change.
 pub const MEMBERS_MAX: usize = 128;
 
 /// A member's id, never 0. A member that has lost its log does not participate until it has a new snapshot.
@@ -23,7 +24,8 @@ impl ReplicaId {
 /// The membership as of the entries so far. All lists are sorted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// A majority of these elects leaders and commits entries. Empty only on a member that has not joined yet.
+    /// The voters, a majority of which elects leaders and commits entries. The list is empty only on a member that has
+    /// not joined yet.
     pub voters: Vec<ReplicaId>,
     /// Learners receive all entries, but do not vote or count towards commits.
     pub learners: Vec<ReplicaId>,

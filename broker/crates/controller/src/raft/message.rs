@@ -49,8 +49,8 @@ pub enum PeerBody {
         commit: u64,
         entries: Vec<LogEntry>,
     },
-    /// Without a hint: all entries through `index` are durable and match the leader's. With a hint: the entry after
-    /// `index` did not match, and (index, term) is where the logs may match.
+    /// The reply to `Append`. If there is no hint, all entries through `index` are durable and match the leader's.
+    /// Otherwise the entry after `index` did not match, and the hint is the index and term at which the logs may match.
     AppendReply {
         index: u64,
         commit: u64,
@@ -86,7 +86,8 @@ pub enum PeerBody {
     ReadIndex {
         round: u64,
     },
-    /// From the leader, `index` is at or above every committed index. From other members it is 0.
+    /// The reply to `ReadIndex`. In the leader's reply, `index` is at or above every committed index. In other members'
+    /// replies it is 0.
     ReadIndexReply {
         round: u64,
         index: u64,
@@ -104,7 +105,7 @@ impl PeerMessage {
         Some(Self { from, to, term, body }).filter(Self::is_sensible).ok_or(DecodeError)
     }
 
-    /// True if indexes have no gaps, and terms never decrease or exceed the sender's term.
+    /// Whether the indexes are consecutive, and the terms never decrease or exceed the sender's term.
     fn is_sensible(&self) -> bool {
         self.from != self.to
             && (1..=NUMBER_MAX).contains(&self.term)

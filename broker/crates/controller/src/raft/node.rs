@@ -10,8 +10,8 @@
 //!                              └─► committed entries: durable here, and on a quorum
 //! ```
 //! Several records may be in flight to the disk, and nothing here waits for them. Time arrives as ticks. Election
-//! timeouts come from the caller's random number generator. The crate draws its own from the operating system, but
-//! those are overwritten before it uses them.
+//! timeouts come from the caller's random number generator. The crate draws its own timeouts from the operating
+//! system's generator, but they are overwritten before the crate uses them.
 
 mod read_index;
 mod ready;
@@ -158,7 +158,7 @@ pub struct RaftNode {
     outputs: VecDeque<Output>,
     status: Status,
     members: Members,
-    /// A proposal has been made that the crate has not processed yet.
+    /// Whether a proposal has been made that the crate has not processed yet.
     has_proposed: bool,
     /// Set once this member detects that it no longer has its original disk. From then on it rejects all messages.
     lost_log: Option<Refused>,
@@ -285,7 +285,7 @@ impl RaftNode {
         self.raw.raft.raft_log.term(index).ok().filter(|&term| term > 0)
     }
 
-    /// Whether this member is the leader and some follower has more durable entries than it does.
+    /// Whether this member is the leader, and some follower has more durable entries than the leader.
     pub fn is_behind_followers(&self) -> bool {
         let id = self.config.id.0;
         let progress = self.raw.raft.prs();
@@ -594,15 +594,15 @@ impl RaftNode {
     }
 
     fn tick_leader(&mut self) {
-        // The crate leaves joint consensus when it applies the change. If the leader changed before that, the new
-        // leader has to do it.
+        // The crate proposes leaving joint consensus when it applies the membership change. If the leader changed
+        // before that, the new leader has to propose it here.
         if self.members.is_joint() && !self.raw.raft.has_pending_conf() {
             let leave = convert::changes_to_crate(&[]);
             _ = self.raw.propose_conf_change(convert::changes_to_context(&[]), leave);
         }
 
-        // The crate sends a member nothing while its snapshot is in flight. A lost one must therefore be reported as
-        // failed.
+        // The crate sends a member nothing while a snapshot to that member is in flight. A lost snapshot must therefore
+        // be reported as failed.
         let receiving: Vec<u64> = (self.raw.raft.prs().iter())
             .filter(|(_, progress)| progress.state == ProgressState::Snapshot)
             .map(|(id, _)| *id)
@@ -617,8 +617,8 @@ impl RaftNode {
             }
         }
 
-        // The crate normally sends the snapshot on a heartbeat reply, but a member that has lost its log does not reply
-        // to heartbeats.
+        // Send the snapshot explicitly. The crate normally sends it on a heartbeat reply, but a member that has lost
+        // its log does not reply to heartbeats.
         let is_empty = |(_, progress): &(&u64, &raft::Progress)| progress.next_idx == 1;
         let empty: Vec<u64> =
             self.raw.raft.prs().iter().filter(is_empty).map(|(id, _)| *id).collect();

@@ -48,7 +48,7 @@ pub enum Output {
         members: Members,
     },
     /// The proposal with this context will not be reported as committed. If `is_lost` is set, another leader has
-    /// overwritten it. Otherwise its outcome is unknown.
+    /// overwritten the proposal. Otherwise its outcome is unknown.
     Dropped {
         context: u64,
         is_lost: bool,

@@ -7,8 +7,8 @@
 //! tag 2 Entry:     commit u64 | entry
 //! tag 3 Snapshot:  snapshot
 //! ```
-//! `commit` is the commit index known when the record was made. It may be too low, never too high, so it needs no
-//! record of its own.
+//! `commit` is the commit index known when the record was made. It may be too low but is never too high, so a change of
+//! the commit index needs no record of its own.
 
 use corelog_base::codec::{self, DecodeError, Reader, Writer, fields, variants};
 

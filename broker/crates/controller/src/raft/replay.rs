@@ -23,7 +23,7 @@ use super::record::{HardState, Record};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Recovered {
     pub hard: HardState,
-    /// `None` on a member that has not joined yet.
+    /// The latest snapshot, or `None` on a member that has not joined yet.
     pub snapshot: Option<Snapshot>,
     /// The consecutive entries after the snapshot.
     pub log: VecDeque<LogEntry>,
@@ -95,8 +95,8 @@ impl LogReplay {
         let last = recovered.log.back().map_or(base, |entry| (entry.index, entry.term));
         let hard = &mut recovered.hard;
         if hard.term < last.1 {
-            // This happens only if the first startup was interrupted after its first record, the snapshot. No other
-            // member can have asked for a vote by then, so no vote was lost.
+            // The hard state is behind the log's term only if the first startup was interrupted after its first record,
+            // the snapshot. No other member can have asked for a vote by then, so no vote was lost.
             *hard = HardState { term: last.1, vote: None, commit: hard.commit };
         }
         // Entries committed beyond the end of this log are on other members and will arrive again.
@@ -141,7 +141,7 @@ impl LogReplay {
         };
 
         if !follows && base.is_none() {
-            // The segment with its predecessors was deleted.
+            // The segment that held this entry's predecessors was deleted, so restart the log from this entry.
             log.clear();
         }
         log.push_back(entry);

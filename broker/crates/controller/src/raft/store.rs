@@ -56,7 +56,8 @@ impl Store {
         {
             self.base = (entry.index, entry.term);
         }
-        // A follower that installs an older snapshot could not continue from these entries.
+        // Discard an offered snapshot that is older than the remaining entries, because a follower that installed it
+        // could not continue from them.
         self.outgoing.take_if(|snapshot| snapshot.get_metadata().index < self.base.0);
     }
 

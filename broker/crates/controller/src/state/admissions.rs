@@ -72,8 +72,8 @@ impl State {
         Outcome::Applied
     }
 
-    /// Called when a new incarnation first registers. It numbers its directories from scratch and may have fewer of
-    /// them.
+    /// Called when a new incarnation first registers. The new incarnation numbers its directories from scratch, and may
+    /// have fewer directories than the previous one.
     pub(super) fn place_on_new_directories(&mut self, record: &BrokerRecord) {
         let mut directories = record.directories.iter().cycle();
         for lane in Arc::make_mut(&mut self.lanes) {

@@ -56,7 +56,7 @@ impl State {
             }
             Ok(Ok(at)) => {
                 let known = &mut Arc::make_mut(&mut self.brokers)[at];
-                // An older registration may be committed late.
+                // Keep the higher age, because an older registration may be committed late.
                 let age = known.age.max(record.age);
                 *known = BrokerRecord { age, ..record.clone() };
                 Outcome::Applied
@@ -112,7 +112,8 @@ impl State {
         lanes.find(|lane| lane.replicas.iter().all(drains)).map(|lane| lane.id)
     }
 
-    /// Rechecks the precondition, because another drain may have been committed since this one was proposed.
+    /// Starts or stops draining a broker. The precondition is checked again, because another drain may have been
+    /// committed since this drain was proposed.
     pub(super) fn set_draining(&mut self, id: BrokerId, is_draining: bool) -> Outcome {
         if is_draining
             && !self.is_draining(id)
@@ -129,7 +130,7 @@ impl State {
         match self.draining.binary_search(&id) {
             Err(at) if is_draining => self.draining.insert(at, id),
             Ok(at) if !is_draining => _ = self.draining.remove(at),
-            // Already in the requested state.
+            // The broker is already in the requested state.
             _ => {}
         }
         Outcome::Applied
@@ -158,7 +159,8 @@ impl State {
         self.brokers.iter().try_for_each(|broker| broker.check_supports(version))
     }
 
-    /// Rechecks the precondition, because a broker may have been downgraded in the meantime.
+    /// Raises the cluster version. The precondition is checked again, because a broker may have been downgraded since
+    /// the proposal.
     pub(super) fn upgrade(&mut self, version: u16) -> Outcome {
         if let Err(failed) = self.check_upgrade(version) {
             return Outcome::PreconditionFailed(failed);

@@ -119,7 +119,8 @@ impl State {
         state.admissions.clear();
         state.first_lanes = 0;
 
-        // The old cluster may still be running, and the two clusters would delete each other's objects.
+        // Give up the bucket. The old cluster may still be running, and the two clusters would delete each other's
+        // objects.
         if let Some(bucket) = state.bucket.as_mut() {
             Arc::make_mut(bucket).give_up("this cluster was made from a copy of its owner");
         }
@@ -135,7 +136,7 @@ impl State {
     }
 
     /// Marks the unassigned partition ids below `end` as deleted. Lanes may hold records for partitions that are newer
-    /// than the recovered metadata, and a new topic that reused such an id would serve them.
+    /// than the recovered metadata, and a new topic that reused such an id would serve those records.
     pub fn give_up_partitions_below(&mut self, end: PartitionId) {
         let first = PartitionId(self.next_partition.max(1));
         if end > first {

@@ -268,7 +268,8 @@ impl State {
 
 fields!(PartitionRange { first, count });
 
-/// The 0 was reserved for partitions that move between lanes. It stays because every release has written it.
+/// Encoded as the lane, followed by a u64 that is always 0. That field was reserved for partitions that move between
+/// lanes, and stays because every release has written it.
 impl Field for LaneAssignment {
     fn write(&self, writer: &mut Writer) {
         writer.put(&(self.lane, 0u64));

@@ -246,7 +246,8 @@ impl State {
         match self.lane(id).and_then(|lane| Some((lane.epoch, lane.leader_id()?))) {
             Some((present, to)) if present == epoch => self.change(id, |lane| {
                 if !lane.is_replicated() {
-                    // The only replica has to be elected before it can have learners.
+                    // A single-replica lane needs an elected leader before it can have learners, so begin a new epoch
+                    // without a leader.
                     (lane.epoch, lane.leader) = (epoch.next(), None);
                 }
                 lane.transfer = Some(LeaderTransfer { to, number, makes_preferred: false });

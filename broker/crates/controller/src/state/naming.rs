@@ -18,7 +18,7 @@ use crate::{BrokerRecord, Command};
 /// Why a broker's `tls.principal` is not in effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NamingRefusal {
-    /// This broker has a different setting.
+    /// The broker with this id has a different setting.
     Disagreement(BrokerId),
     /// A Deny rule applies to this principal, and its certificates might be mapped to a different principal.
     VoidsDeny(Principal),
@@ -96,7 +96,8 @@ impl State {
         voided.map_or(Ok(()), |principal| Err(NamingRefusal::VoidsDeny(principal)))
     }
 
-    /// Repeats the check, because a Deny rule may have been committed since the proposal.
+    /// Stores the naming. The check for Deny rules is repeated, because such a rule may have been committed since the
+    /// proposal.
     pub(super) fn set_naming(&mut self, naming: &CertificateNaming) -> Outcome {
         if !self.access.is_initialized() || self.check_naming(naming).is_err() {
             return Outcome::AccessRefused(AccessError::Invalid);

@@ -37,7 +37,8 @@ impl Resource {
         }
     }
 
-    /// The most that one account may hold. The outcome of commands depends on it, so a change needs a new cluster version.
+    /// The most that one account may hold. The outcome of commands depends on this limit, so changing it needs a new
+    /// cluster version.
     pub fn ceiling(self, held_by_others: usize) -> usize {
         let limit = match self {
             Self::Topics => TOPICS_MAX,
@@ -201,7 +202,7 @@ impl State {
         }
     }
 
-    /// `None` if the item does not exist.
+    /// Returns the resources that an item uses, or `None` if the item does not exist.
     fn amounts_of(&self, item: &Item) -> Option<Amounts> {
         let mut amounts = Amounts { config_bytes: item.stored_bytes(), ..Amounts::default() };
         match item {

@@ -15,7 +15,8 @@ pub struct Candidate<'a> {
     pub topics: &'a BTreeSet<TopicId>,
     pub rack: &'a str,
     pub assigned: Vec<PartitionId>,
-    /// False for a member that may be dead. Such a member keeps its partitions but gets no new ones.
+    /// Whether the member may get new partitions. False for a member that may be dead, which only keeps the partitions
+    /// that it has.
     pub may_gain: bool,
 }
 
@@ -97,7 +98,7 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
                 let poorer = self.takers.iter().take_while(|(other, _)| {
                     other + 1 < load && self.searches.borrow().jumps < BALANCE_JUMPS_MAX
                 });
-                // Each member that is tried uses up one search.
+                // Each taker that is tried counts as one search against the limit.
                 let found = poorer.zip(&mut searches).find_map(|(&(other, taker), _)| {
                     Some((other, taker, self.choose(donor, taker)?))
                 });

@@ -13,7 +13,7 @@ use super::Journal;
 const LONG_RECORDS: usize = 1_024;
 /// Records that each account may add to a long journal.
 const RECORDS_PER_ACCOUNT: usize = 256;
-/// A journal with this many records means that the log has stalled, so no account may add more.
+/// If a journal reaches this many records, the log has stalled, so no account may add more.
 const RECORDS_MAX: usize = 131_072;
 
 /// The records that each account has written since the journal was last short.

@@ -13,7 +13,7 @@ pub const ITEM_UNITS: usize = 500;
 /// Cost of scanning one entry of an in-memory table.
 pub const CHECK_UNITS: usize = 50;
 
-/// Clones draw on the same budget.
+/// The groups' work budget on one shard. Clones draw on the same budget.
 #[derive(Clone, Debug, Default)]
 pub struct WorkBudget(Rc<Meter>);
 
@@ -27,9 +27,9 @@ struct Meter {
 /// Work that the shard has yet to count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Work {
-    /// A unit is about a nanosecond in the worst case.
+    /// Amount of work. A unit is about a nanosecond in the worst case.
     pub units: u64,
-    /// Topic names that were matched against a pattern.
+    /// Number of topic names that were matched against a pattern.
     pub matches: u64,
     /// How many times a group's target assignment was computed.
     pub assignments: u64,

@@ -271,7 +271,8 @@ impl Group {
         self.header.epoch != 0 && !self.classic.is_in_use()
     }
 
-    /// The assignor that most members ask for. `range` wins a tie, since its members depend on it.
+    /// The assignor that most members ask for. `range` wins a tie, because the members that ask for `range` depend on
+    /// it.
     pub fn assignor(&self) -> Assignor {
         let clients = self.members.values().filter_map(|member| member.registration.kafka.as_ref());
         let votes =

@@ -23,7 +23,7 @@ const CLIENT_REFRESH: Nanos = Nanos::from_secs(300);
 /// All partitions of a set of topics.
 #[derive(Debug, Default)]
 pub struct Subscribed {
-    /// Ascending ids.
+    /// The partition ids, as ranges in ascending order.
     ranges: Box<[Range<u32>]>,
     count: usize,
 }
@@ -54,7 +54,7 @@ impl Subscribed {
     }
 }
 
-/// What the periodic sweeps have found for one group.
+/// The unowned partitions that the periodic sweeps have found in one group.
 #[derive(Debug, Default)]
 pub struct Coverage {
     /// The time since which every sweep has found unowned partitions.

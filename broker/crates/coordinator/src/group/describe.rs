@@ -138,8 +138,8 @@ impl Group {
         cx: &Context<'_>,
         first: PartitionId,
     ) -> Result<GroupOffsetsReply, GroupError> {
-        // Partitions that the metadata does not know are not filtered out here, because the check below has to find
-        // them.
+        // Do not filter out partitions that the metadata does not know, because the check for newer partitions below
+        // has to find them.
         let is_hidden =
             |id: PartitionId| !cx.may_see_partition(id) && cx.metadata.topic_of(id).is_some();
         let is_shown =

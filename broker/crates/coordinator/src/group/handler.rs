@@ -21,7 +21,7 @@ use super::staging::HAS_STAGED_OFFSETS;
 use super::state::{Group, Rebalance};
 use super::{Context, GroupError, Journal, topics};
 
-/// The target assignments may grow by this many partitions even while group growth is blocked.
+/// The target assignments may grow by this many partitions even while the group is otherwise not allowed to grow.
 const SMALL_GROWTH_PARTITIONS: usize = 256;
 
 pub const UNKNOWN_GROUP: GroupError =
@@ -61,8 +61,8 @@ impl GroupHandler<'_> {
     /// groups.
     pub fn refresh(&mut self) {
         let metadata = self.cx.metadata;
-        // `deadline_min` is only a lower bound on the members' deadlines, and heartbeats are scheduled from it. If it
-        // falls within the next interval, check all members, which also makes it exact.
+        // `deadline_min` is only a lower bound on the members' deadlines, but it is used to schedule heartbeats. If it
+        // falls within the next heartbeat interval, check all members, which also makes `deadline_min` exact.
         let next_heartbeat = self.cx.now.monotonic + self.cx.interval;
         if self.group.deadline_min.is_some_and(|deadline| deadline <= next_heartbeat) {
             self.expire_members();
@@ -188,8 +188,8 @@ impl GroupHandler<'_> {
         self.write_header(self.group.header.epoch);
     }
 
-    /// Writes the header with this epoch. A group's first header also records when the group began, which determines
-    /// the records that are new to it.
+    /// Writes the header with this epoch. A group's first header also stores when the group began. Records appended
+    /// after that time count as new to the group.
     pub fn write_header(&mut self, epoch: i32) {
         // A clock that is behind must not make the group look idle.
         let used_at = self.cx.now.wall.max(self.group.header.used_at);
@@ -252,7 +252,7 @@ impl GroupHandler<'_> {
     }
 
     /// During a rebalance, schedules new targets if a member's heartbeat has become overdue, so that unassigned
-    /// partitions go to other members instead of waiting for that one.
+    /// partitions go to other members instead of waiting for the late member.
     fn note_late_members(&mut self) {
         if self.group.rebalance == Rebalance::Done {
             return;
@@ -337,7 +337,8 @@ impl GroupHandler<'_> {
         }
         self.admit_commit(&commit)?;
         commit.offsets.retain(|offset| !self.cx.metadata.is_deleted(offset.partition));
-        // If memory is short, drop only the offsets that need more of it, and still commit the member's other offsets.
+        // If memory is short, drop only the offsets that need additional memory, and still commit the member's other
+        // offsets.
         commit.offsets.retain(|offset| memory.is_ok() || self.fits(offset));
         commit.offsets.into_iter().for_each(|offset| self.advance_offset(offset));
         memory

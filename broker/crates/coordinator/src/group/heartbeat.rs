@@ -191,8 +191,8 @@ impl GroupHandler<'_> {
         match members.find(|(_, member)| member.registration.instance == instance) {
             Some((id, old)) => {
                 self.check_sender(id)?;
-                // A member that was replaced rejoins as soon as it notices. It must not take the instance id back from
-                // its replacement.
+                // A member that was replaced rejoins as soon as it notices, but must not take the instance id back from
+                // the member that replaced it.
                 let may_replace =
                     request.previous_member.is_empty() || request.previous_member == **id;
                 if !may_replace {
@@ -250,7 +250,7 @@ impl GroupHandler<'_> {
             self.amend(&id, |registration| registration.is_away = true);
             self.release(&id, &[]);
             self.renew_session(&id);
-            // The process is about to exit, which will close its connection.
+            // The member's process is about to exit, which will close its connection.
             self.member(&id).contact = Contact::None;
         }
     }
@@ -378,8 +378,8 @@ impl GroupHandler<'_> {
         let now = self.cx.now.monotonic;
         let timing = self.timing(id);
         let short = Nanos(timing.interval.0 / REBALANCE_SPEEDUP);
-        // If a member's deadline falls within the interval, schedule this heartbeat for that time, so that the sender
-        // can take over the expired member's partitions without delay.
+        // If any member's deadline falls within the interval, schedule the sender's next heartbeat for that deadline,
+        // so that the sender can take over the expired member's partitions without delay.
         let interval = match self.group.rebalance {
             Rebalance::Done => match self.group.deadline_min {
                 Some(deadline) => (deadline - now).clamp(short, timing.interval),

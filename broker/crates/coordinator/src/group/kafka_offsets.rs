@@ -120,7 +120,8 @@ impl GroupHandler<'_> {
         Ok(ConsumerReply::OffsetsChanged { refused: refused.into_iter().collect() })
     }
 
-    /// Fails if classic members' data does not list their topics, because they may be using any offset.
+    /// Returns the topics that the group's members subscribe to. Fails if the data of the classic members does not list
+    /// their topics, because such members may be using any offset.
     pub(super) fn subscribed_topics(&self) -> Result<BTreeSet<TopicId>, GroupError> {
         if self.group.classic.has_members() {
             let names = self.group.classic.subscribed_topics().ok_or(NOT_EMPTY)?;

@@ -135,7 +135,7 @@ pub struct Context<'a> {
     /// Limit on the total size of all members' subscriptions in a classic group.
     pub classic_bytes_max: usize,
     pub budget: WorkBudget,
-    /// Whether offsets may expire, see [`WallWatch`].
+    /// Whether the wall clock can be trusted to expire offsets; see [`WallWatch`].
     pub is_wall_trusted: bool,
     /// The connection on which the current request arrived.
     pub connection: Option<ConnectionId>,
@@ -198,8 +198,8 @@ pub struct Coordinator {
     /// The groups that have members or a partially replayed classic state. There may be far more dead groups, and no
     /// step scans all of those.
     active: BTreeSet<Arc<str>>,
-    /// The earliest deadline of each classic group that has one. All members of such a group may be waiting for
-    /// responses, in which case no request arrives that would trigger the deadline check.
+    /// The earliest deadline of each classic group that has one. This index is needed because all members of a classic
+    /// group may be waiting for responses, in which case no request arrives to trigger the deadline check.
     deadlines: BTreeSet<(Monotonic, Arc<str>)>,
     answers: Vec<Answer>,
     /// The groups with staged offsets.
@@ -375,7 +375,7 @@ impl Coordinator {
         }
     }
 
-    /// The groups after this name, each with its problems.
+    /// The groups that sort after this name, each with its problems.
     pub fn reports_after(
         &self,
         cx: &Context<'_>,
@@ -426,8 +426,8 @@ impl Coordinator {
         result
     }
 
-    /// Applies a change to a group, using a blank one if it does not exist, and keeps its charge, the usage totals and
-    /// the indexes up to date.
+    /// Applies a change to a group, starting from a blank group if none exists. Keeps the group's charge, the usage
+    /// totals and the indexes up to date.
     fn change<R>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> R) -> R {
         // Remove the group from the totals here and add it back with its new size afterwards, so that individual
         // changes need no accounting of their own.

@@ -1,12 +1,12 @@
-//! [`Pattern`] is a regular expression that matches whole topic names and knows its own cost.
+//! [`Pattern`] is a regular expression that matches whole topic names, together with an estimate of its cost.
 
 use regex_lite::{Regex, RegexBuilder};
 
 use super::budget::WorkBudget;
 
 /// The regex library does not expose a compiled program's size. To estimate it, the pattern is compiled with each of
-/// these size limits in turn until one succeeds. The last allows about 8,000 characters or 4,000 classes, where `x{64}`
-/// counts 64 times.
+/// these size limits in turn until one succeeds. The last limit allows about 8,000 characters or 4,000 character
+/// classes, with `x{64}` counting as 64 characters.
 const PROGRAM_BYTES_LIMITS: [usize; 6] =
     [1 << 10, 3 << 10, 12 << 10, 32 << 10, 96 << 10, 256 << 10];
 /// The largest program that is compiled even if the step's work budget is spent.
@@ -24,7 +24,7 @@ pub struct Pattern {
 }
 
 impl Pattern {
-    /// `None` if the text is invalid, or its program too large.
+    /// Compiles a pattern. Returns `None` if the text is invalid or the compiled program would be too large.
     pub fn compile(text: &str, budget: &WorkBudget) -> Option<Self> {
         let text = without_captures(text);
         let pattern = PROGRAM_BYTES_LIMITS.into_iter().find_map(|program_bytes| {
@@ -41,7 +41,8 @@ impl Pattern {
     }
 
     pub fn matches(&self, name: &str, budget: &WorkBudget) -> bool {
-        // At worst each character visits each state of the program. A state has about 40 bytes, and takes 20 ns.
+        // In the worst case, each character visits each state of the program. A state takes about 40 bytes, and a visit
+        // takes 20 ns.
         budget.spend((name.len() + 1) * self.program_bytes / 2);
         budget.count_match();
         self.regex.is_match(name)

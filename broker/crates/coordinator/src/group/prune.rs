@@ -29,7 +29,8 @@ impl Group {
 
 impl GroupHandler<'_> {
     pub fn prune(&mut self, request: &GroupPrune) -> Result<(), GroupError> {
-        // The operator has chosen the group from a list, and its application may have returned since.
+        // The operator chose the group from a list, and the group's application may have started running again since
+        // then.
         if self.group.idle_ms(self.cx) < request.idle_ms_min {
             return Err(NOT_IDLE);
         }

@@ -11,7 +11,8 @@ use corelog_protocol::ids::{PartitionId, TopicId};
 #[derive(Debug)]
 pub struct Subscriber<'a> {
     pub topics: &'a BTreeSet<TopicId>,
-    /// The instance id for a static member, so that it keeps its position after a restart. Otherwise the member id.
+    /// The instance id of a static member, so that the member keeps its position after a restart. For any other member,
+    /// this is the member id.
     pub name: &'a str,
 }
 

@@ -107,7 +107,7 @@ pub struct Beginning {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Registration {
     pub epoch: i32,
-    /// A member that missed a response still sends this epoch.
+    /// The member's previous epoch, which the member still sends if it missed a response.
     pub previous_epoch: i32,
     /// The static member has left to restart. It keeps its partitions for one session timeout.
     pub is_away: bool,
@@ -159,7 +159,7 @@ impl KafkaClient {
     }
 }
 
-/// How a member owns a partition. It may commit in both states.
+/// The state in which a member owns a partition. The member may commit offsets in both states.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ownership {
     Assigned = 1,

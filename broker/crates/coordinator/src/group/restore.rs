@@ -15,7 +15,8 @@ use super::{Context, Coordinator, GroupSettings, Journal, Record, WorkBudget};
 impl Coordinator {
     /// Removes all members, and moves each committed offset that is at or past the restored end of its partition to the
     /// first offset that new records will get. `jump_of` returns the range between those two offsets (the offset jump),
-    /// if the partition's end is known. Returns the number of committed offsets that were beyond the end.
+    /// if the partition's end is known. Returns the number of committed offsets that were beyond the end of their
+    /// partition.
     ///
     /// The groups count as used at `now`, so that the time elapsed since the restore point does not expire any offsets.
     pub fn mend_restored(

@@ -37,7 +37,8 @@ pub const NO_MEMORY: GroupError = GroupError::new(
 pub enum Sender {
     /// The sender is joining, heartbeating or committing. Its account may take over paying for the group.
     Consumer,
-    /// The sender describes or changes the group from outside. It pays only for a group that it creates.
+    /// The sender is a tool that describes or changes the group from outside. Its account pays for the group only if
+    /// the request creates the group.
     Tool,
 }
 
@@ -82,8 +83,8 @@ impl GroupHandler<'_> {
     }
 
     /// Whether this client account may take over paying for the group, for example because the application has moved to
-    /// a new address or user. If the current account has no share limit, it always may. Otherwise the group must be
-    /// empty and fit in the new account's share.
+    /// a new address or user. If the current account has no share limit, the takeover is always allowed. Otherwise the
+    /// group must be empty and fit in the new account's share.
     fn may_take_over(&self, account: &Account) -> bool {
         let is_client = |account: &Account| !matches!(account, Account::Unknown | Account::Reserve);
         if !is_client(account) || account == self.group.account() {
@@ -136,8 +137,8 @@ impl GroupHandler<'_> {
     /// Whether a transaction may stage these offsets. They need space as staged copies now, and as committed offsets
     /// later.
     pub fn may_stage(&self, offsets: &[CommittedOffset]) -> bool {
-        // Other accounts may have taken all the space. An account that holds little memory is still allowed one
-        // transaction at a time per group.
+        // Other accounts may have taken all the space. Even then, an account that uses little memory may stage offsets
+        // for one transaction at a time in each group.
         let held = self.group.charge.as_ref().map_or(0, Charge::held_by_account);
         let is_modest = self.group.staged.is_empty() && held <= self.cx.stored.capacity() / 16;
 

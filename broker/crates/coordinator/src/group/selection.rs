@@ -30,11 +30,12 @@ use super::record::Registration;
 use super::share::AssignmentDigest;
 use super::state::Member;
 
-/// Estimated heap bytes for an empty selection, for a number in a set, and for a word of [`TopicBits`].
+/// Estimated heap bytes of an empty selection, of one number in a set, and of one word of [`TopicBits`], respectively.
 const SELECTION_BYTES: usize = 384;
 const NUMBER_BYTES: usize = 12;
 const WORD_BYTES: usize = 32;
-/// A selection may reach this size even while group growth is blocked, so that small groups can still rebalance.
+/// A selection may reach this size even while its group is otherwise not allowed to grow, so that small groups can
+/// still rebalance.
 const SMALL_SELECTION_BYTES: usize = 8 << 10;
 
 static NO_TOPICS: BTreeSet<TopicId> = BTreeSet::new();
@@ -60,9 +61,9 @@ pub struct SelectionId(u64);
 /// Why the work has paused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Pause {
-    /// The group continues in a later turn.
+    /// The work budget is spent, so the group continues in a later turn.
     BudgetSpent,
-    /// The group tries again at its next request or sweep.
+    /// Memory is short, so the group tries again at its next request or sweep.
     NoMemory,
 }
 
@@ -151,7 +152,7 @@ impl Selections {
         self.of(member).map_or(&NO_TOPICS, |selection| &selection.topics)
     }
 
-    /// A digest of all partitions of [`Self::topics_of`]. Returns `None` while they are changing.
+    /// A digest of all partitions of [`Self::topics_of`]. Returns `None` while those partitions are changing.
     pub fn digest_of(&self, member: &Member) -> Option<AssignmentDigest> {
         self.of(member)?.digest
     }
@@ -185,8 +186,8 @@ impl Selections {
     }
 }
 
-/// The member's subject, without its address unless an ACL rule depends on addresses. This lets one user's hosts share
-/// a selection.
+/// The member's subject, without its address unless an ACL rule depends on addresses. Dropping the address lets members
+/// of the same user share a selection even if they run on different hosts.
 fn deciding_subject(metadata: &State, registration: &Registration) -> Subject {
     match &registration.subject {
         Subject::User { principal, .. } if !metadata.access().has_host_rules() => {
@@ -211,7 +212,8 @@ struct Selection {
     subject: Subject,
     program: Program,
     topics: BTreeSet<TopicId>,
-    /// Reset to `None` when the topics or their partitions change, until that update finishes.
+    /// A digest of the selected partitions. It is `None` from the time the topics or their partitions change until the
+    /// update finishes.
     digest: Option<AssignmentDigest>,
     /// The positions of the subscribed names for which no topic exists.
     missing: BTreeSet<u32>,
@@ -227,13 +229,13 @@ struct Selection {
     next_kept_topic: Option<TopicId>,
     next_name: u32,
     next_partition: PartitionId,
-    /// The size that the group's account allows during the current slice.
+    /// The maximum size of the selection that the group's account allows during the current time slice.
     bytes_max: usize,
 }
 
 #[derive(Debug)]
 enum Program {
-    /// The subscription has no pattern, or none that this broker can compile.
+    /// The subscription has no pattern, or has one that this broker cannot compile.
     None,
     /// The pattern is compiled on first use. It has not been needed yet, because the member has had no permission for
     /// any topic so far.

@@ -15,7 +15,8 @@ use super::topics;
 
 /// A failure is forgotten after this long without another one.
 const REMEMBERED: Nanos = Nanos::from_secs(600);
-/// The interval between scans for old failures. A group may have one for each of its partitions.
+/// The interval between scans for old failures. A scan can be long, because a group may have a failure for each of its
+/// partitions.
 const FORGET_INTERVAL: Nanos = Nanos::from_secs(1);
 /// Estimated heap bytes for the failures in one partition.
 const FAILURES_BYTES: usize = 64;
@@ -137,8 +138,8 @@ impl Setbacks {
         self.failures.remove(&partition);
     }
 
-    /// Called when a member has survived a full session. Clears the crash counts of its partitions, which no commit
-    /// would do for a partition without new records.
+    /// Called when a member has survived a full session. Clears the crash counts of the member's partitions. A commit
+    /// would also clear them, but a partition without new records gets no commit.
     pub fn on_survived(&mut self, owned: impl Iterator<Item = PartitionId>) {
         if self.failures.is_empty() {
             return;
@@ -176,7 +177,7 @@ impl Setbacks {
             .failures
             .iter()
             .filter(|(_, failures)| failures.count >= failures.latest.standstill_after());
-        // On a tie the last element wins, which is the lowest partition.
+        // On a tie, `max_by_key` returns the last element. After `rev`, that is the lowest partition.
         let (partition, failures) = repeated.rev().max_by_key(|(_, failures)| failures.count)?;
         let named = topics::name_partition(metadata, *partition)?;
         Some(GroupStandstill {

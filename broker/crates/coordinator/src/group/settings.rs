@@ -27,8 +27,8 @@ pub struct GroupSettings {
     pub offsets_retention_ms: u64,
     /// A transactional id without a transaction for this long is forgotten.
     pub transactional_id_retention_ms: u64,
-    /// A coordinator partition is snapshotted after this many bytes of changes, or after the total size of its groups
-    /// if that is larger. Also applies to a partition's queues.
+    /// A coordinator partition is snapshotted after this many bytes of changes, or after as many bytes as its groups
+    /// take up in total, if that is more. The setting also applies to a partition's queues.
     pub snapshot_bytes: u32,
 }
 

@@ -98,7 +98,7 @@ impl GroupHandler<'_> {
 
     fn may_add_share_topics(&self, topics: impl Iterator<Item = TopicId>) -> bool {
         let added = topics.filter(|topic| !self.group.share_topics.contains(topic)).count();
-        // Even a request without topics creates its group.
+        // A request creates its group even if it names no topics, so a new group counts as one more topic.
         self.may_grow((added + usize::from(self.group.is_void())) * SHARE_TOPIC_BYTES)
     }
 
@@ -169,8 +169,8 @@ impl GroupHandler<'_> {
 
     /// Returns the member's partitions, unless it already knows them.
     ///
-    /// A changed assignment comes with a new epoch, so if a member misses the response, its next heartbeat reveals
-    /// that.
+    /// A changed assignment comes with a new epoch, so if a member misses the response, the old epoch in its next
+    /// heartbeat reveals the loss.
     fn share_assignment(
         &mut self,
         id: &Arc<str>,
@@ -180,8 +180,8 @@ impl GroupHandler<'_> {
         let is_current = request.epoch == member.registration.epoch;
         let digest = self.group.selections.digest_of(member);
         let Some(digest) = digest.filter(|_| self.group.rebalance != Rebalance::Due) else {
-            // The member's topics are still being looked up. If it expects its assignment now, arrange to send it with
-            // a later heartbeat.
+            // The member's topics are still being looked up. If the member expects its assignment now, arrange to send
+            // the assignment in response to a later heartbeat.
             if !is_current || request.topics.is_some() {
                 self.member(id).assignment_digest = None;
             }

@@ -58,7 +58,8 @@ impl Coordinator {
 }
 
 impl Group {
-    /// Writes the group starting at this part. Returns the position at which it paused, if it did.
+    /// Writes the group's records, starting at this part. If the snapshot has to pause, returns the position at which
+    /// to resume.
     fn write_snapshot(&self, journal: &mut Journal, mut part: Part) -> Option<Part> {
         while journal.backlog() < SNAPSHOT_BACKLOG {
             part = match part {

@@ -21,7 +21,7 @@ use super::setbacks::{Removal, Setbacks};
 use super::share::AssignmentDigest;
 use super::subscriptions::Subscriptions;
 
-/// Heap usage estimates in bytes, including map nodes but excluding strings.
+/// Estimated heap bytes of a group and of the items in it. The estimates include map nodes but exclude strings.
 pub const GROUP_BYTES: usize = 1_024;
 pub const MEMBER_BYTES: usize = 656;
 pub const OWNERSHIP_BYTES: usize = 32;
@@ -34,7 +34,7 @@ pub struct Group {
     pub header: Header,
     /// The account stored in the group's records.
     pub stored_account: Account,
-    /// `None` only if the group was deleted or never written. See `room`.
+    /// The group's memory charge to its account; see `room`. `None` only if the group was deleted or never written.
     pub charge: Option<Charge>,
     pub members: BTreeMap<Arc<str>, Box<Member>>,
     pub subscriptions: Subscriptions,
@@ -48,7 +48,7 @@ pub struct Group {
     pub pause: Option<Pause>,
     /// Whether the group is in its coordinator's queue for a slice of work.
     pub is_waiting: bool,
-    /// Has members only while `members` is empty.
+    /// The state of the classic protocol. It can have members only while `members` is empty.
     pub classic: Classic,
     pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
     /// Estimated heap usage of `offsets` in bytes.
@@ -83,8 +83,8 @@ pub enum Rebalance {
 pub struct Member {
     pub registration: Arc<Registration>,
     pub owned: BTreeMap<PartitionId, Ownership>,
-    /// The partitions that a KIP-848 member gained in its current epoch. After a snapshot is replayed, this is all of
-    /// its partitions.
+    /// The partitions that a KIP-848 member gained in its current epoch. After a snapshot is replayed, the set contains
+    /// all of the member's partitions.
     gained: BTreeSet<PartitionId>,
     /// The partitions that the member will own after the rebalance, ascending.
     pub target: Vec<PartitionId>,
@@ -103,7 +103,8 @@ pub struct Member {
     pub selection: Option<SelectionId>,
     /// The largest assignment that a native member accepts, according to its last heartbeat.
     pub assignment_bytes_max: u32,
-    /// Used in share groups. `None` until this coordinator has sent the member its partitions.
+    /// A digest of the assignment last sent to a share group member. `None` until this coordinator has sent the member
+    /// its partitions.
     pub assignment_digest: Option<AssignmentDigest>,
 }
 
@@ -222,7 +223,7 @@ impl Group {
         self.member_count() > 0
     }
 
-    /// Whether the group has sessions, or other state that a new coordinator must start.
+    /// Whether the group has sessions or other state that a new coordinator must initialize after replay.
     pub fn is_active(&self) -> bool {
         !self.is_void() && (self.has_members() || self.classic.bytes() > 0)
     }

@@ -1,5 +1,5 @@
-//! Validates subscriptions and deduplicates them within a group. All are deduplicated in memory, and large ones also in
-//! the log.
+//! Validates subscriptions and deduplicates them within a group. All subscriptions are deduplicated in memory, and
+//! large ones are also deduplicated in the log.
 //!
 //! A small subscription is stored inline in its member's record, which is rewritten at each new epoch. A large one does
 //! not fit in a record, so it is written in parts before the first member that uses it. Later records refer to a member
@@ -25,7 +25,8 @@ use super::record::{Record, Registration};
 use super::state::Group;
 
 const FORMAT: u8 = 1;
-/// Leaves space for the record's other fields within the journal's record size limit.
+/// The maximum size of one subscription part. It leaves space for the record's other fields within the journal's record
+/// size limit.
 const PART_BYTES_MAX: usize = 12 << 10;
 /// Estimated heap overhead of a name in bytes, excluding its characters.
 const NAME_BYTES: usize = 48;

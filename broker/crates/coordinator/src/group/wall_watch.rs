@@ -5,7 +5,7 @@ use corelog_base::io::time::Now;
 
 use super::GroupSettings;
 
-/// A larger change relative to the monotonic clock counts as a jump.
+/// If the wall clock shifts by more than this relative to the monotonic clock, the shift counts as a jump.
 const DRIFT_MS_MAX: u64 = 60_000;
 /// A grace period after startup, during which a wrong clock can be corrected and members can return from a long
 /// downtime.
@@ -15,7 +15,7 @@ const START_MS: u64 = 3_600_000;
 pub struct WallWatch {
     /// Wall time minus monotonic time at the last check.
     difference_ms: Option<i64>,
-    /// On the monotonic clock.
+    /// The monotonic time from which the wall clock is trusted.
     trusted_from_ms: u64,
 }
 
@@ -30,8 +30,8 @@ impl WallWatch {
         self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + distrust_ms);
     }
 
-    /// Called when another broker's clock is far behind this one's. Groups that were last used under that broker then
-    /// look older than they are.
+    /// Called when another broker's clock is far behind this broker's. Groups that were last used while the other
+    /// broker was their coordinator then look older than they are.
     pub fn on_peer_behind(&mut self, now: Now, settings: &GroupSettings) {
         self.trusted_from_ms =
             self.trusted_from_ms.max(monotonic_ms(now) + settings.offsets_retention_ms);

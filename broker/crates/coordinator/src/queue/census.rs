@@ -39,7 +39,7 @@ impl Census {
         }
     }
 
-    /// Called when a read has covered these offsets. Returns whether they are new to the census.
+    /// Called when a read has covered these offsets. Returns whether the census has yet to count them.
     pub fn pass(&mut self, offsets: Range<Offset>) -> bool {
         let is_new = offsets.contains(&self.head);
         if is_new {
@@ -61,7 +61,7 @@ impl Census {
 
     /// Called when a record is finished before its first delivery.
     pub fn uncount(&mut self, rank: Rank) {
-        // The rounding unit depended on when the record was counted, so try each unit.
+        // The rounding unit depends on when the record was counted, which is not known here, so try each unit.
         for unit_ms in (0..i64::BITS - 1).map(|power| 1 << power) {
             if let Some(bucket) = self.delayed.get_mut(&round_down(rank.due, unit_ms))
                 && bucket.offsets.contains(&rank.offset)

@@ -38,7 +38,7 @@ impl DeadLetter<'_> {
             Some(batch.take(Vec::new()))
         };
 
-        // The last added header marks a truncated copy.
+        // Leave out the last of the added headers, because it marks a truncated copy.
         let headers: Vec<_> =
             record.application_headers().chain(added.into_iter().take(3)).collect();
         let key = record.key.as_deref();

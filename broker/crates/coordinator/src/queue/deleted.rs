@@ -10,7 +10,7 @@ use corelog_protocol::message::QUEUES_PER_TOPIC_MAX;
 
 use super::{Journal, Progress, Record};
 
-/// Estimated heap bytes for a name and an empty state.
+/// Estimated heap bytes of a deleted queue's name and empty state.
 const QUEUE_BYTES: usize = 1 << 10;
 
 /// The deleted queues of one partition.
@@ -20,8 +20,8 @@ pub struct DeletedQueues {
 }
 
 impl DeletedQueues {
-    /// Keeps the finished offsets of a deleted queue. Beyond 64 deleted queues, the one with the fewest finished
-    /// records is forgotten.
+    /// Keeps the finished offsets of a deleted queue. If there are more than 64 deleted queues, the queue with the
+    /// fewest finished records is forgotten.
     pub fn insert(&mut self, journal: &mut Journal, name: Arc<str>, progress: Progress) {
         self.queues.insert(name, progress);
         if self.queues.len() > QUEUES_PER_TOPIC_MAX

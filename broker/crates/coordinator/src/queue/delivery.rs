@@ -39,7 +39,7 @@ use super::{ATTEMPTS_MIN, Availability, Context, Journal, Queue};
 pub struct Fetcher {
     /// `None` requests a detached lease, which is not tied to a worker.
     pub worker: Option<u64>,
-    /// The worker's number for this fetch.
+    /// The number that the worker assigned to this fetch.
     pub number: u64,
     /// The worker already holds an isolated record, so it does not get a second one.
     pub holds_isolated: bool,
@@ -57,7 +57,7 @@ pub struct Grant {
 /// The acknowledgments that were rejected because their lease had ended.
 #[derive(Debug, Default)]
 pub struct Refused {
-    /// Their positions among all offsets in the request.
+    /// The positions of the rejected acknowledgments among all offsets in the request.
     pub positions: Vec<u32>,
     pub causes: Vec<LeaseEnd>,
 }
@@ -66,8 +66,8 @@ pub struct Refused {
 type Changes = Vec<(Offset, Attempt)>;
 
 impl Queue {
-    /// Restarts each lease inherited from an earlier leader at its full length, so that two brokers' clocks are never
-    /// compared.
+    /// Restarts the timer of each lease inherited from an earlier leader. Each lease gets its full length again, so
+    /// that two brokers' clocks never have to be compared.
     pub(super) fn resume_leases(&mut self, cx: &Context<'_>) {
         for word in self.progress.attempts.words() {
             let Stage::Held(lease) = word.attempt.stage else { continue };
@@ -188,7 +188,8 @@ impl Queue {
             if !self.has_room(cx) && records.len() as u64 >= ATTEMPTS_MIN {
                 break;
             }
-            // The first record is leased whatever its size, or it would block the queue.
+            // The first record is leased regardless of its size, because a large record would otherwise block the
+            // queue.
             bytes += next.heap_bytes();
             if bytes > bytes_max && !records.is_empty() {
                 break;
@@ -324,7 +325,7 @@ impl Queue {
         self.roster.on_failed(now, worker, Failure { offset, is_postponement, has_idle_workers });
     }
 
-    /// Renews or detaches a lease. Returns its new durable part.
+    /// Renews or detaches a lease, and returns the updated lease.
     fn keep_lease(
         &mut self,
         now: Monotonic,

@@ -1,5 +1,5 @@
-//! An index of the due times of records that a queue has read but left in the log, because they come after those in its
-//! window.
+//! An index of the due times of records that a queue has read but not kept in memory, because they will be delivered
+//! after the records in the queue's window.
 //!
 //! Each record takes 24 bytes. Offsets are grouped into zones of 1,024, each with its own sorted list, and a tree holds
 //! the first record of each list. This makes lookups fast both by rank and by offset.
@@ -21,7 +21,7 @@ const ZONE_BYTES: usize = 320;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Indexed {
     pub rank: Rank,
-    /// The heap bytes that its contents will take.
+    /// The heap bytes that the record's contents will take once they are loaded.
     pub bytes: usize,
     pub place: Option<Place>,
 }
@@ -37,7 +37,7 @@ pub struct DueIndex {
 
 #[derive(Debug, Default)]
 struct Zone {
-    /// Sorted.
+    /// The zone's entries, in sorted order.
     entries: VecDeque<Entry>,
     /// A bit for each slot that has an entry.
     slots: [u64; ZONE_OFFSETS as usize / 64],
@@ -143,7 +143,8 @@ impl DueIndex {
             let slot_of = |offset: Offset| (offset.clamp(start, next).0 - start.0) as u16;
             let slots = slot_of(offsets.start)..slot_of(offsets.end);
 
-            // Check first, because this runs for every accepted record, and those left the index long ago.
+            // Check the slots first, because this runs for every accepted record, and accepted records were removed
+            // from the index long ago.
             if slots.clone().any(|slot| zone.has(slot)) {
                 let part = self.change_zone(start, |zone| zone.extract(slots));
                 extracted.change_zone(start, |zone| *zone = part);

@@ -1,5 +1,5 @@
 //! The records whose most recent delivery failed. Each is waiting to be retried or dead-lettered, and is reread from
-//! the log for that.
+//! the log when that time comes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ pub struct Failed {
     retry_count: u64,
     isolated: BTreeSet<Offset>,
     rejecting: BTreeSet<Offset>,
-    /// The contents of some of these records.
+    /// The cached contents of some of the failed records.
     loaded: BTreeMap<Offset, QueueRecord>,
     loaded_bytes: usize,
     /// The offsets below this one cannot be read now.
@@ -34,7 +34,8 @@ impl Failed {
         Self { reachable_start, ..Self::default() }
     }
 
-    /// Adds the records of a word, if their stage is that of a failed record.
+    /// Adds the records in one 64-offset word to the list for their stage. Does nothing unless the stage means that
+    /// their delivery failed.
     pub fn schedule(&mut self, clock: &Clock, index: u64, mut bits: u64, stage: &Stage) {
         let unreachable = bits & mask(index, &(Offset(0)..self.reachable_start));
         if unreachable != 0 && matches!(stage, Stage::Released { .. } | Stage::Isolated) {

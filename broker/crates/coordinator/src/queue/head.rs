@@ -1,7 +1,7 @@
 //! The read head: how far a queue has got in its first read of the partition.
 //!
-//! The head usually moves forward. While the bucket is slow, it reads the records on local disk first and returns to
-//! the older ones later:
+//! The head usually moves forward. While the bucket is slow, the queue reads the records on local disk first and
+//! returns to the older ones later:
 //!
 //! ```text
 //! offsets   ├─ passed ─┤ unread, in the bucket ├─ passed ─┤ unread
@@ -16,7 +16,8 @@ use corelog_protocol::ids::Offset;
 
 use super::due::Rank;
 
-/// The head moves back by at most this many offsets for one record, because it has to reread them all.
+/// The head moves back by at most this many offsets for one record, because all of those offsets must then be read
+/// again.
 const STEP_BACK_MAX: u64 = 64;
 
 #[derive(Debug, Default)]
@@ -54,7 +55,7 @@ impl Head {
     }
 
     /// Called when a read has covered these offsets. `appended` is their append time, and no later record can be due
-    /// before it.
+    /// before that time.
     pub fn pass(&mut self, offsets: Range<Offset>, appended: Wall) {
         if offsets.contains(&self.next) {
             self.next = offsets.end;

@@ -1,5 +1,5 @@
-//! Processes the results of a queue's reads, routing each record to the window, the delayed-record census or the failed
-//! records.
+//! Processes the results of a queue's reads, routing each record to the window, the delayed-record census or the list
+//! of failed records.
 
 use std::ops::Range;
 

@@ -32,7 +32,7 @@ const LIST_BYTES: usize = 2 * size_of::<(Hash, VecDeque<WaitingRecord>)>();
 /// quiet keys.
 const BUSY_KEY_RECORDS: usize = 16;
 
-/// Keys are compared by a 64-bit hash. A collision only makes one key wait for the other.
+/// Keys are compared by a 64-bit hash. A collision only makes the records of one key wait for those of the other.
 pub type Hash = u64;
 
 pub fn hash_of(key: &[u8]) -> Hash {
@@ -67,7 +67,7 @@ struct Key {
 
 #[derive(Clone, Copy, Debug)]
 struct Skipped {
-    /// The next record after the cached ones has this offset, or a higher one.
+    /// A lower bound on the offset of the key's next record after the cached ones.
     from: Offset,
     /// The number of a scan that may already have passed `from`. That scan cannot refill this key, because it could
     /// miss the key's next record.
@@ -86,7 +86,7 @@ impl Scan {
         !has_missed && self.offsets.start <= skipped.from
     }
 
-    /// The state of a key whose record at this offset stays in the log.
+    /// Returns the state for a key whose records are skipped, and left in the log, from this offset on.
     fn skip(&self, from: Offset) -> Skipped {
         Skipped { from, missed_by: Some(self.number) }
     }

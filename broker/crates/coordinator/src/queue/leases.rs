@@ -25,7 +25,8 @@ pub struct Leases {
 #[derive(Debug)]
 struct Running {
     lease: Lease,
-    /// `None` while the reply is waiting for its commit, because a slow disk must not use up the worker's time.
+    /// The lease's deadline. It is `None` while the reply is waiting for its commit, because a slow disk must not use
+    /// up the worker's time.
     deadline: Option<Monotonic>,
 }
 
@@ -44,7 +45,7 @@ struct Holdings(BTreeMap<(u64, u64), Holding>);
 #[derive(Debug)]
 struct Holding {
     count: u32,
-    /// The range of their offsets, which may also contain records of other leases.
+    /// The offset range that spans these records. The range may also contain records of other leases.
     span: Range<Offset>,
 }
 

@@ -14,7 +14,7 @@ use super::due_index::Indexed;
 use super::{READ_BYTES_MAX, WantedRead};
 
 /// A read is extended to the next requested record if that record is at most this far away. This wastes little, because
-/// a separate read would have to start at an index entry, about as far before the record.
+/// a separate read would have to start at an index entry, which is about the same distance before the record.
 const SKIP_BYTES_MAX: usize = 32 << 10;
 
 /// The same limit as `SKIP_BYTES_MAX`, but for records whose exact position in the segment is known. It is smaller
@@ -48,7 +48,7 @@ impl Loads {
         self.wanted.range(offsets).next().map(|(offset, _)| *offset)
     }
 
-    /// Offsets below `disk_start` exist only in the bucket.
+    /// Returns the next read that is needed to load records. Offsets below `disk_start` exist only in the bucket.
     pub fn next_read(&mut self, disk_start: Offset) -> Option<WantedRead> {
         let ahead = self.first_from(self.position.max(disk_start));
         let on_disk = ahead.or_else(|| self.first_from(disk_start)).map(|record| record.rank);

@@ -77,7 +77,7 @@ pub use removal::Removal;
 pub use roster::{FailingWorker, Roster};
 use window::Window;
 
-/// Each queue is charged for at least this much state, and may use it even when the shard is out of memory.
+/// Each queue is charged for at least this much state, and may use that amount even when the shard is out of memory.
 const STATE_BYTES_MIN: usize = 8 << 10;
 /// A queue that is out of memory may still have this many records in delivery, because only deliveries can shrink its
 /// state.
@@ -129,13 +129,13 @@ pub struct Budget {
     pub record_bytes: usize,
 }
 
-/// Who has used a queue recently. A queue reads its partition only when someone is interested.
+/// The recent users of a queue. A queue reads its partition only while a worker or an observer needs the records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Interest {
     pub has_workers: bool,
-    /// A worker waits for a record.
+    /// Whether a worker is waiting for a record.
     pub has_idle_workers: bool,
-    /// The status with its due times was requested.
+    /// Whether the queue's status, which includes due times, was requested.
     pub is_observed: bool,
 }
 
@@ -152,7 +152,7 @@ pub enum Availability {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WantedRead {
     pub from: Offset,
-    /// About how many bytes the queue could keep.
+    /// The approximate number of bytes from this read that the queue could keep in memory.
     pub bytes: usize,
     /// A byte range in the segment containing `from` that can be read instead of whole batches.
     pub extent: Option<Range<u32>>,
@@ -164,7 +164,7 @@ impl WantedRead {
     }
 }
 
-/// One queue in one partition, while this broker leads it.
+/// The state of one queue in one partition. It exists while this broker leads the partition.
 #[derive(Debug)]
 pub struct Queue {
     name: Arc<str>,
@@ -173,7 +173,7 @@ pub struct Queue {
     overridden: Option<Box<QueueSettings>>,
     window: Window,
     leases: Leases,
-    /// An index of the records in [`Stage::Staged`]. It may also name records that an operator has canceled since.
+    /// An index of the records in [`Stage::Staged`]. It may also contain records that an operator has canceled since.
     staged: BTreeSet<(ProducerId, Offset)>,
     failed: Failed,
     roster: Roster,
@@ -238,7 +238,7 @@ impl Queue {
         queue
     }
 
-    /// The subject that chose the settings. Dead letters are written with its permissions.
+    /// The subject that chose the queue's settings. Dead letters are written with that subject's permissions.
     pub fn owner(&self) -> &Subject {
         &self.progress.owner
     }
@@ -285,8 +285,8 @@ impl Queue {
         }
     }
 
-    /// Expires leases, drops records that retention has deleted, and resizes the window. Call it first in each step. A
-    /// queue with no recent users and no pending dead letters empties its cache.
+    /// Expires leases, drops records that retention has deleted, and resizes the window. Call this method first in each
+    /// step. A queue with no recent users and no pending dead letters empties its cache.
     pub fn refresh(&mut self, cx: &mut Context<'_>, interest: Interest) {
         self.interest = interest;
         if self.clock.observe(cx.now.wall) {
@@ -368,7 +368,7 @@ impl Queue {
     /// delayed-record census last.
     ///
     /// `may_grow` is false if the shard has no memory for more records. In that case the window reads new records only
-    /// if it is already full, because they then replace others and need no more memory.
+    /// if it is already full, because each new record then replaces another and needs no extra memory.
     pub fn next_read(&mut self, cx: &Context<'_>, may_grow: bool) -> Option<WantedRead> {
         let Interest { has_workers, is_observed, .. } = self.interest;
         let bytes = self.window.bytes_max();

@@ -74,7 +74,8 @@ impl Queue {
         }
     }
 
-    /// Calling this twice is harmless: it only reloads the record for its dead letter.
+    /// Rejects an oversized record. Calling this twice is harmless, because the second call only reloads the record for
+    /// its dead letter.
     pub(super) fn reject_oversized(&mut self, cx: &mut Context<'_>, record: Oversized) {
         let Oversized { offset, heap_bytes, .. } = record;
         if self.progress.finished.contains(offset) {

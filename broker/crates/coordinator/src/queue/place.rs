@@ -2,7 +2,7 @@
 //! which may be a thousand times as large.
 //!
 //! The location is only a hint, because the cleaner and repairs move batches. It includes a checksum computed from a
-//! verified batch, which shows whether the bytes there are still the record.
+//! verified batch, so a reader can tell whether the bytes at the location are still those of the record.
 
 use std::num::NonZeroU32;
 use std::ops::Range;
@@ -14,7 +14,7 @@ use corelog_protocol::message::{QueueHeader, QueueRecord};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
-    /// A segment begins with its header, so no record is at position 0.
+    /// The record's position in its segment. It is never 0, because a segment begins with its header.
     position: NonZeroU32,
     len: u32,
     checksum: u32,
@@ -31,7 +31,7 @@ pub struct Extent {
 }
 
 impl Place {
-    /// `None` if the timestamp is not within the 49 days before the due time.
+    /// Returns `None` if the record's timestamp is not within the 49 days before its due time.
     pub fn new(position: u32, encoded: &[u8], timestamp: i64, due: Wall) -> Option<Self> {
         Some(Self {
             position: NonZeroU32::new(position)?,

@@ -124,7 +124,8 @@ impl Progress {
         *total = total.saturating_add(self.finished.count() - before);
     }
 
-    /// Records that rebuild this state. Replaying them on top of it changes nothing, so a partly written snapshot is harmless.
+    /// Returns the journal records that rebuild this state. Replaying them on top of the same state changes nothing, so
+    /// a partly written snapshot is harmless.
     pub(super) fn snapshot(&self) -> Vec<Record> {
         let attempts: Vec<_> = self.attempts.words().collect();
         let mut records = match self.is_deleted {
@@ -176,7 +177,7 @@ impl Progress {
     }
 }
 
-/// The records that finish these offsets without counting them.
+/// Returns the journal records that mark these offsets as finished without adding them to the totals.
 pub(super) fn finishing(offsets: &OffsetSet) -> Vec<Record> {
     let runs: Vec<_> = offsets.runs().collect();
     let words: Vec<_> = offsets.words().collect();

@@ -13,7 +13,8 @@ use corelog_protocol::message::{LeaseEnd, QUEUE_RECORDS_MAX, QueueSettings};
 
 use crate::journal::JournalRecord;
 
-/// The most ranges or words per record and, below, the most attempts per record. Either list stays under 8 KiB.
+/// The most ranges or words in one journal record. The next constant limits the attempts in the same way. Both limits
+/// keep a list under 8 KiB.
 pub const RANGES_MAX: usize = 500;
 pub const ATTEMPTS_MAX: usize = 32;
 
@@ -33,11 +34,11 @@ pub enum Record {
         outcome: Outcome,
         ranges: Vec<Range<Offset>>,
     },
-    /// Used in snapshots for scattered finished offsets, stored as the index and bitmask of each 64-offset word.
+    /// Scattered finished offsets in a snapshot, stored as the index and bitmask of each 64-offset word.
     FinishedWords {
         words: Vec<(u64, u64)>,
     },
-    /// Used in snapshots.
+    /// The counts of finished records. Written in snapshots.
     Totals(Totals),
     /// Like `Settings`, for a cluster with a cluster key. Dead letters are written with the permissions of the `owner`.
     OwnedSettings {
@@ -58,16 +59,17 @@ pub enum Record {
     AttemptWords {
         words: Vec<AttemptWord>,
     },
-    /// Used in snapshots and for a new queue.
+    /// The list of revoked leases. Written in snapshots and for a new queue.
     Revocations {
         horizon: u64,
         list: Vec<Revocation>,
     },
     /// Deletes the queue, and keeps its finished offsets for a later queue of the same name.
     Deleted,
-    /// Used in snapshots.
+    /// The number of canceled records. Written in snapshots.
     CanceledTotal(u64),
-    /// Not specific to any queue. The log also reads this record, and recognizes it by its key and tag.
+    /// The jobs that may be removed from the partition. This record belongs to no particular queue. The log also reads
+    /// it, and recognizes it by its key and tag.
     Removed(RemovedJobs),
 }
 
@@ -78,7 +80,7 @@ pub struct Attempt {
     pub stage: Stage,
 }
 
-/// The attempt of the offsets `64 * index + b`, for each bit `b`.
+/// The attempt shared by the offsets `64 * index + b`, where `b` is the position of each set bit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AttemptWord {
     pub index: u64,
@@ -99,14 +101,16 @@ pub enum Stage {
     Held(Lease),
     /// The record may have killed its workers. It is due immediately, and is delivered alone.
     Isolated,
-    /// The producer's transaction accepts the record if it commits. The lease is over, so no deadline ends this stage.
+    /// The record's acceptance is staged in this producer's transaction, and takes effect if the transaction commits.
+    /// The lease is over, so this stage has no deadline.
     Staged(ProducerId),
 }
 
 /// Why a record is in [`Stage::Rejecting`]. The journal stores this in [`Attempt::deliveries`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rejection {
-    /// A worker has rejected the record, or its last delivery has failed. At least that delivery counts.
+    /// A worker has rejected the record, or its last delivery has failed. `deliveries` includes that delivery, so it is
+    /// at least 1.
     Delivered { deliveries: u32 },
     /// The queue cannot hold the record's contents.
     Oversized,
@@ -118,7 +122,7 @@ pub struct Lease {
     pub id: u64,
     /// `None` for a detached lease, which is not tied to a worker.
     pub worker: Option<u64>,
-    /// The worker's number for the fetch that got the lease.
+    /// The number that the worker assigned to the fetch that got the lease.
     pub fetch: u64,
     /// The longest duration that a leader has granted in one go. A new leader grants this duration again.
     pub length_ms: u32,
@@ -169,7 +173,7 @@ impl Rejection {
         }
     }
 
-    /// The count for the journal and the dead letter.
+    /// The delivery count to store in the journal and in the dead letter.
     pub fn deliveries(self) -> u32 {
         match self {
             Self::Delivered { deliveries } => deliveries,
@@ -197,7 +201,7 @@ impl JournalRecord for Record {
     }
 }
 
-/// Adds offsets to a list of ranges. Extends the last range if they follow it.
+/// Adds offsets to a list of ranges. Extends the last range if the offsets directly follow it.
 pub fn push_range(ranges: &mut Vec<Range<Offset>>, offsets: Range<Offset>) {
     match ranges.last_mut() {
         Some(last) if last.end == offsets.start => last.end = offsets.end,
@@ -241,7 +245,8 @@ Outcome: |writer, outcome| writer.u8(*outcome as u8), |reader| {
 };
 }
 
-/// Each leased offset takes memory, so a forged range must be rejected.
+/// Reads the offset ranges of a lease. Rejects ranges with too many offsets, because each leased offset takes memory
+/// and the ranges could be forged.
 fn read_leased(reader: &mut Reader<'_>) -> Result<Vec<Range<Offset>>, DecodeError> {
     reader.get_if(|ranges: &Vec<Range<Offset>>| {
         ranges.iter().map(|range| range.end.0 - range.start.0).fold(0, u64::saturating_add)

@@ -29,8 +29,8 @@ pub struct Removal {
     log_start: Offset,
     /// When to search for holes next.
     search_at: Monotonic,
-    /// The high watermark at the last search. Holes above it are recent, and the log start offset will probably pass
-    /// them soon.
+    /// The high watermark at the last search. Holes above this offset are recent, and the log start offset will
+    /// probably move past them soon.
     searched_end: Offset,
 }
 
@@ -106,7 +106,7 @@ impl Removal {
         self.holes_from(first) - holes_before
     }
 
-    /// The number of removed offsets from this one on.
+    /// The number of removed offsets at or after `first`.
     fn holes_from(&self, first: Offset) -> u64 {
         let mut below = OffsetSet::default();
         below.insert(&(Offset(0)..first));

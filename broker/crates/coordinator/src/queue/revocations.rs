@@ -11,7 +11,7 @@ use corelog_protocol::message::LeaseEnd;
 
 use super::record::{Record, Revocation};
 
-/// Chosen so that the whole list fits in one journal record.
+/// The most revocations that are remembered, chosen so that the whole list fits in one journal record.
 const ENTRIES_MAX: usize = 256;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -45,7 +45,7 @@ impl Revocations {
         }
     }
 
-    /// Why a lease on this record ended.
+    /// Returns the reason why this lease on this record ended.
     pub fn cause(&self, lease: u64, offset: Offset) -> LeaseEnd {
         match self.entries.range(..=(lease, offset)).next_back() {
             Some((_, entry)) if entry.lease == lease && entry.offsets.contains(&offset) => {

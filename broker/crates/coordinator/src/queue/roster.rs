@@ -22,8 +22,8 @@ use corelog_protocol::ids::Offset;
 use super::leases::Leases;
 use crate::group::ConnectionId;
 
-/// Bounds the memory and the search for a better worker. Beyond this, a new worker replaces the one that has been
-/// silent longest.
+/// The most workers that are tracked, which bounds the memory and the search for a better worker. At the limit, a new
+/// worker replaces the worker that has been silent longest.
 const WORKERS_MAX: usize = 256;
 /// Estimated heap bytes per worker.
 const WORKER_BYTES: usize = 192;
@@ -31,7 +31,7 @@ const WORKER_BYTES: usize = 192;
 const SILENCE_MAX: Nanos = Nanos::from_secs(30);
 
 /// How long a worker that has just failed leaves a retry to idle workers, so that they can wake up and take it. Idle
-/// workers wait in anonymous watches, so the queue cannot tell whether they are better.
+/// workers wait in anonymous watches, so the queue cannot tell whether they are healthier than the worker that failed.
 const IDLE_HEAD_START: Nanos = Nanos::from_millis(100);
 /// How long a retry waits for a better worker. This is short because a recovered worker needs a record to prove itself.
 const RETRY_HEAD_START: Nanos = Nanos::from_secs(2);
@@ -40,10 +40,11 @@ const LAST_HEAD_START: Nanos = Nanos::from_secs(600);
 
 /// A worker is paused once it has failed this many different records in a row.
 const PAUSED_FROM_RECORDS: u32 = 3;
-/// How long a failing worker is paused. The pause grows only if there is a healthy worker. Without one, the records may
-/// be to blame, and long pauses would hold up the good records that follow them.
+/// How long a failing worker is paused. The pause grows only if there is a healthy worker. If no worker is healthy, the
+/// records may be to blame, and long pauses would hold up the good records that follow them.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(100), longest: Nanos::from_secs(10) };
-/// A worker counts as broken after this many pauses. With one record at a time, that is its eighth consecutive failure.
+/// A worker counts as broken after this many pauses. A worker that takes one record at a time reaches this number with
+/// its eighth consecutive failure.
 const BROKEN_FROM_PAUSES: u32 = 6;
 /// The health checks report a broken worker for this long after its last failure.
 const REPORTED_FOR: Nanos = Nanos::from_secs(60);
@@ -71,7 +72,7 @@ enum Standing {
     Failing(Streak),
 }
 
-/// The failures of a worker since its last acceptance.
+/// The failures of a worker since it last accepted a record.
 #[derive(Clone, Copy, Debug, Default)]
 struct Streak {
     deliveries: u32,
@@ -80,7 +81,7 @@ struct Streak {
     records: u32,
     highest: Option<Offset>,
     pause_count: u32,
-    /// Start and length of the latest pause.
+    /// When the worker's latest pause began. `pause` is its length.
     paused_at: Monotonic,
     pause: Nanos,
     /// Whether some worker was idle, waiting in a watch, at the time of the latest failure.
@@ -91,7 +92,8 @@ struct Streak {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Failure {
     pub offset: Offset,
-    /// The worker chose the retry delay itself. That may be part of its normal work, so it causes no pause.
+    /// Whether the worker chose the retry delay itself. Postponing a record may be part of a worker's normal work, so
+    /// the worker is not paused for it.
     pub is_postponement: bool,
     pub has_idle_workers: bool,
 }
@@ -102,7 +104,8 @@ pub(super) struct Allowance {
     pub records_max: u32,
     /// How long a retry must have been due before this worker may get it.
     pub retry_wait: Nanos,
-    /// Replaces `retry_wait` for a record's last delivery. `None` if the worker is not outranked.
+    /// The wait that applies instead of `retry_wait` to a record's last delivery. `None` if the worker is not
+    /// outranked.
     pub last_wait: Option<Nanos>,
 }
 
@@ -119,14 +122,14 @@ pub struct FailingWorker<'a> {
 }
 
 impl Standing {
-    /// The failures of a broken worker. `None` for any other worker.
+    /// Returns the worker's failures if the worker counts as broken, and `None` otherwise.
     fn if_broken(&self) -> Option<&Streak> {
         let Self::Failing(streak) = self else { return None };
         (streak.pause_count >= BROKEN_FROM_PAUSES).then_some(streak)
     }
 
-    /// Lower is better. A worker that crashes on every record always looks new, so a proven worker ranks ahead of a new
-    /// one.
+    /// The worker's rank, where lower is better. A worker that crashes on every record always looks new, so a proven
+    /// worker ranks ahead of a new one.
     fn rank(&self) -> u64 {
         match self {
             Self::Proven => 0,
@@ -216,8 +219,8 @@ impl Roster {
             return Allowance::FULL;
         }
 
-        // A better worker that has not fetched recently may just be busy in another partition. If this worker is
-        // broken, keep counting the silent one as active for much longer, because waiting is better than using a broken
+        // A better worker that has not fetched recently may just be busy in another partition. If the fetching worker
+        // is broken, count the silent worker as active for much longer, because waiting is better than using a broken
         // worker.
         let is_broken = standing.if_broken().is_some();
         let silence_max = if is_broken { LAST_HEAD_START } else { lease_time.min(SILENCE_MAX) };
@@ -227,8 +230,8 @@ impl Roster {
         };
         let is_outranked = has_worker_better_than(standing.rank());
         let Standing::Failing(streak) = standing else {
-            // A new worker waits only briefly even for a last delivery, because it is probably healthy and a waiting
-            // retry holds up the retries after it.
+            // A new worker waits only briefly even for a last delivery, because the worker is probably healthy, and a
+            // waiting retry holds up all later retries.
             let last_wait = is_outranked.then_some(RETRY_HEAD_START);
             return Allowance { last_wait, ..Allowance::FULL };
         };
@@ -247,8 +250,8 @@ impl Roster {
         } else if now < streak.paused_at + BACKOFF.first {
             0
         } else if has_worker_better_than(Standing::New.rank() + 1) {
-            // If there is a healthy worker, this one gets a single record after each pause, to probe whether it has
-            // recovered.
+            // If another worker is healthy, the failing worker gets only a single record after each pause, to probe
+            // whether it has recovered.
             u32::from(streak.paused_at + streak.pause <= now && !leases.is_holder(id))
         } else {
             u32::MAX

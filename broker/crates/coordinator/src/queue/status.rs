@@ -7,7 +7,7 @@ use super::record::{Stage, Totals};
 use super::{Availability, Context, Progress, Queue};
 
 impl Queue {
-    /// Lists up to `oldest_max` unfinished records.
+    /// Returns the queue's status, which lists up to `oldest_max` unfinished records.
     pub fn status(&self, cx: &Context<'_>, oldest_max: u32) -> QueueStatus {
         self.status_from(cx, Offset(0), oldest_max)
     }

@@ -43,9 +43,9 @@ const REFILL_RECORDS_MAX: usize = 1_024;
 pub struct Window {
     records: BTreeMap<Offset, WaitingRecord>,
     loads: Loads,
-    /// The ranks of `records` and `loads`. All are lower than those in `index`.
+    /// The ranks of the records in `records` and `loads`. All of them are lower than the ranks in `index`.
     order: BTreeSet<Rank>,
-    /// `None` without key ordering.
+    /// The state for key ordering. `None` if the queue does not order by key.
     keys: Option<Keys>,
     index: DueIndex,
     /// A refill has begun, and has more records to move.
@@ -59,7 +59,7 @@ pub struct Window {
     head: Head,
     /// The read head may advance up to here.
     end: Offset,
-    /// Includes the space reserved for `loads`.
+    /// The size of the records in the window, including the space reserved for `loads`.
     bytes: usize,
     /// The window may exceed this limit by one record.
     bytes_max: usize,
@@ -84,7 +84,8 @@ impl Window {
         Self { keys: order_by_key.then(Keys::default), ..Self::default() }
     }
 
-    /// With key ordering, a quarter of the bytes is reserved for blocked records.
+    /// Sets how far the read head may advance, and the window's size limit. With key ordering, a quarter of `bytes_max`
+    /// is reserved for blocked records.
     pub fn set_limits(&mut self, end: Offset, bytes_max: usize) {
         self.end = end;
         self.bytes_max = bytes_max;
@@ -164,8 +165,8 @@ impl Window {
         if self.bytes_max == 0 {
             return None;
         }
-        // Without spare memory, only reads that need none are allowed. Pending loads already have their space reserved,
-        // and a full window evicts a record for each one that it adds.
+        // Without spare memory, allow only reads that need no extra memory. Pending loads already have their space
+        // reserved, and a full window evicts one record for each record that it adds.
         if !may_grow && self.bytes() < self.bytes_max {
             return self.loads.next_read(self.disk_start);
         }
@@ -184,20 +185,20 @@ impl Window {
         let starved =
             self.keys.as_mut().and_then(|keys| keys.next_read(progress, self.reachable_start));
 
-        // Stop reading ahead when many records are blocked by their keys, because those that do not fit in the cache
-        // have to be read a second time.
+        // Stop reading ahead when many records are blocked by their keys, because blocked records that do not fit in
+        // the cache have to be read a second time.
         let has_room_for_blocked = self.blocked_bytes() <= self.bytes_max / 16;
         let has_room = self.is_low() && self.bytes() < READ_AHEAD_BYTES && has_room_for_blocked;
         let wants_head = is_head_urgent || can_read_head && has_room && !self.has_backlog();
 
-        // A load from the bucket goes last, because local disk reads would have to wait for it.
+        // A load from the bucket goes last, because local disk reads would otherwise have to wait for it.
         let from = starved.or(wants_head.then_some(self.head.next()));
         from.map(|from| WantedRead::batches(from, self.bytes_max)).or(load)
     }
 
     /// Reserves space in the window for the earliest records in the index.
     fn refill(&mut self, now: Wall) {
-        // A refill waits until it can take many records, because they can then share reads.
+        // Delay a refill until it can take many records, because one read can then load several of them.
         self.is_refilling |= self.is_low() && self.has_indexed_until(later(now, REFILL_LEAD_MS));
 
         for _ in 0..REFILL_RECORDS_MAX {
@@ -241,8 +242,8 @@ impl Window {
     /// Called when a read has covered these offsets of a batch. The caller then offers the record at the last offset,
     /// if there is one.
     pub fn pass(&mut self, offsets: Range<Offset>, appended: Wall) {
-        // The delayed-record census reads the whole backlog, but the read head must not follow it. Backlog records are
-        // already in delivery order in the log, so adding them to the index would only fill it up.
+        // The delayed-record census reads the whole backlog, but the read head must not advance with the census.
+        // Backlog records are already in delivery order in the log, so adding them to the index would only fill it up.
         if self.can_advance() && !self.has_backlog() {
             self.head.pass(offsets, appended);
         }
@@ -288,12 +289,12 @@ impl Window {
             return;
         }
         if self.index_for(offset).contains(offset) {
-            // If the cleaner has moved a batch, one read of the batch updates the locations of all its records.
+            // If the cleaner has moved a batch, one read of the batch updates the locations of all the batch's records.
             return self.index_for(offset).update(record);
         }
 
         let is_behind_index = self.index.first().is_some_and(|first| first < record.rank);
-        // After the clock has jumped back, the window may hold records that are due even later.
+        // After the clock has jumped back, the window may hold records that are due even later than this one.
         let is_last = self.order.last().is_none_or(|last| *last < record.rank);
         if is_behind_index || is_last && record.rank.due > later(now, HOLD_MS_MAX) {
             self.index_for(offset).insert(record);
@@ -327,7 +328,7 @@ impl Window {
         }
     }
 
-    /// The last record in delivery order, if the others fill the window without it.
+    /// Returns the last record in delivery order, if the window would still be full without that record.
     fn surplus(&self) -> Option<Rank> {
         if self.bytes <= self.bytes_max {
             return None;
@@ -363,7 +364,8 @@ impl Window {
             rank.due <= now && (!self.can_advance() || self.head.is_before_unread(**rank))
         });
 
-        // Once a record is waiting for the bucket, only records on local disk may overtake it, after a short delay.
+        // Once a record is waiting to be read from the bucket, only records on local disk may overtake it, and only
+        // after a short delay.
         let mut awaits_bucket = false;
         std::iter::from_fn(move || {
             loop {
@@ -380,7 +382,7 @@ impl Window {
         .fuse()
     }
 
-    /// Whether further reads may find a record that is due, if none is available.
+    /// Whether further reads may find a due record, assuming that no record is available now.
     pub fn may_find_more(&self, now: Wall) -> bool {
         self.can_advance()
             || self.next_due().is_some_and(|due| due <= now)
@@ -405,7 +407,7 @@ impl Window {
         loaded.map(|waiting| waiting.record)
     }
 
-    /// Removes finished records. The next records of their keys take their place.
+    /// Removes finished records. With key ordering, each is replaced by the next record with the same key.
     pub fn on_finished(&mut self, offsets: Range<Offset>, now: Wall, progress: &Progress) {
         while let Some((&offset, _)) = self.records.range(offsets.clone()).next() {
             self.take(offset);

@@ -16,7 +16,8 @@ use corelog_protocol::message::{TRANSACTION_HOMES, TransactionChanged, transacti
 use super::state::{Cause, Ending, IdState, LastEnd, Record, Transaction};
 use super::{Answer, Context};
 
-/// The most lanes in one transaction. The record for an id with two such transactions still fits in a journal batch.
+/// The most lanes in one transaction. An id's record still fits in a journal batch even if it has two transactions of
+/// this size.
 const LANES_MAX: usize = 768;
 
 pub const FENCED: Refusal = Refusal::new(
@@ -54,11 +55,11 @@ pub struct Id {
     pub written_end: Offset,
     /// When the open transaction times out and is aborted.
     pub deadline: Monotonic,
-    /// When the decision is next sent or resent to the lanes.
+    /// The time at which the decision will next be sent or resent to the lanes.
     pub decide_at: Monotonic,
     /// The accept time of the newest connection on which this coordinator has heard from the id.
     pub newest_connection: Option<Monotonic>,
-    /// The id's bytes in the shard's stored state. `None` during the replay.
+    /// The id's memory charge against the shard's stored state. `None` during replay.
     pub charge: Option<Charge>,
 }
 
@@ -113,7 +114,7 @@ impl IdHandler<'_, '_> {
         self.id.state.owner = account.clone();
     }
 
-    /// `loaded_at` is when this coordinator began serving.
+    /// Handles a request for this id. `loaded_at` is the time at which this coordinator began serving.
     pub fn handle(
         &mut self,
         action: &Action,
@@ -121,10 +122,10 @@ impl IdHandler<'_, '_> {
         connected_at: Option<Monotonic>,
         loaded_at: Monotonic,
     ) -> Result<Answer, Refusal> {
-        // In version 1, all of a producer's transactions share one epoch, so a delayed end request could end the next
-        // transaction by mistake. A client retries a request only on a new connection, so a delayed request can be
-        // recognized by its older connection and rejected. Connections from before this coordinator was loaded count as
-        // old too, because an earlier coordinator may have seen a newer one.
+        // In version 1 of the transaction protocol, all of a producer's transactions share one epoch, so a delayed end
+        // request could end the next transaction by mistake. A client retries a request only on a new connection, so a
+        // delayed request can be recognized by its older connection and rejected. Connections from before this
+        // coordinator was loaded count as old too, because an earlier coordinator may have seen a newer connection.
         if let (Action::End { raises_epoch: false, .. }, Some(connection)) = (action, connected_at)
             && Some(connection) != self.id.newest_connection
             && connection < self.id.newest_connection.unwrap_or(loaded_at).max(loaded_at)
@@ -150,7 +151,8 @@ impl IdHandler<'_, '_> {
         Ok(answer)
     }
 
-    /// Responds only once earlier transactions have ended in all lanes, so that the new producer sees their results.
+    /// Initializes a producer. The response is delayed until earlier transactions have ended in all lanes, so that the
+    /// new producer sees their results.
     fn init(
         &mut self,
         timeout_ms: u32,
@@ -166,7 +168,7 @@ impl IdHandler<'_, '_> {
             return Ok(Answer::Later);
         }
         // A retry gets the current epoch again, unless it comes from a different principal. That principal needs a new
-        // epoch, because lanes may associate the current one with the previous owner.
+        // epoch, because lanes may associate the current epoch with the previous owner.
         if is_repeated && !is_foreign(&self.id.state.owner, sender) {
             return Ok(Answer::AfterCommit(changed(producer)));
         }
@@ -247,7 +249,8 @@ impl IdHandler<'_, '_> {
         Ok(())
     }
 
-    /// Whether lanes may append for the open transaction: it is durable, and no lane still has the previous one open.
+    /// Whether lanes may append for the open transaction. This requires that the transaction is durable, and that no
+    /// lane still has the previous transaction open.
     pub fn is_ready_for_writes(&self) -> bool {
         self.id.written_end <= self.cx.high_watermark && self.id.state.ending.is_none()
     }
@@ -280,7 +283,7 @@ impl IdHandler<'_, '_> {
             Some(_) if self.id.state.ending.is_some() => return Ok(Answer::Later),
             Some(_) => {}
             // Allow an abort even though no transaction is open. The producer cannot know whether one of its writes has
-            // opened one, and the new epoch fences such a write if it arrives late.
+            // opened a transaction, and the new epoch fences such a write if it arrives late.
             None if raises_epoch && outcome == TransactionOutcome::Abort => {}
             None => return Err(NOTHING_TO_END),
         }
@@ -300,7 +303,8 @@ impl IdHandler<'_, '_> {
         Answer::AfterCommit(TransactionChanged { aborted, ..changed(self.id.state.producer) })
     }
 
-    /// Writes the decision. If a transaction is open, the previous one must have finished ending.
+    /// Writes the decision to commit or abort. If a transaction is open, the previous transaction must have ended
+    /// completely.
     fn decide(&mut self, outcome: TransactionOutcome, cause: Cause, raises_epoch: bool) {
         let producer = self.id.state.producer;
         let next = if raises_epoch { self.next_producer() } else { producer };

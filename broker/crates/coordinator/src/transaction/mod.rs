@@ -37,13 +37,14 @@ pub use state::Record;
 
 /// Backoff before an unconfirmed decision is resent to a lane.
 const DECIDE_PAUSE: Nanos = Nanos::from_millis(100);
-/// How long the coordinator keeps a join request that it has not responded to. Dropping it is safe, because the lane
-/// retries.
+/// How long the coordinator keeps a join request that it has not responded to. Dropping the request is safe, because
+/// the lane retries.
 const JOIN_WAIT_MAX: Nanos = Nanos::from_secs(3);
 /// Ids are similar if they are the same up to their first digit. Once a coordinator partition has this many similar
 /// ids, they are assumed to come from one program that leaks ids.
 const SIMILAR_IDS_MAX: usize = 8;
-/// The number of ids that one tick forgets, that one page lists, and that a snapshot adds to the journal at a time.
+/// The number of ids that are handled at a time: forgotten by one tick, listed on one page, or added to the journal by
+/// one step of a snapshot.
 const PAGE: usize = 200;
 /// Estimated heap bytes of an id and its index entries, excluding its name and its lanes.
 const ID_BYTES: usize = 768;
@@ -65,11 +66,11 @@ pub struct Context<'a> {
     pub high_watermark: Offset,
     pub random: &'a mut Random,
     pub counts: &'a mut Counts,
-    /// The last epoch of a producer id.
+    /// The highest epoch that a producer id can reach.
     pub epoch_max: u16,
     /// An id with no transaction for this long is forgotten.
     pub idle_ms_max: i64,
-    /// The shard's stored state, in bytes.
+    /// The ledger that tracks the bytes of the shard's stored state.
     pub stored: &'a Ledger,
 }
 
@@ -77,7 +78,7 @@ pub struct Context<'a> {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
     pub committed: u64,
-    /// Includes the transactions that timed out.
+    /// The number of aborted transactions, including those that timed out.
     pub aborted: u64,
     pub timed_out: u64,
 }
@@ -86,7 +87,7 @@ pub struct Counts {
 #[derive(Debug)]
 pub enum Answer {
     Now(TransactionChanged),
-    /// Once the journal is committed up to its current end.
+    /// Respond once the journal is committed up to its current end.
     AfterCommit(TransactionChanged),
     /// The request must be handled again after the next commit or confirmation.
     Later,
@@ -96,14 +97,15 @@ pub enum Answer {
 #[derive(Debug, Default)]
 pub struct Coordinator {
     ids: BTreeMap<Arc<str>, Id>,
-    /// Contains each transactional id's current producer id, and the producer ids in its latest decisions.
+    /// Maps producer ids to their transactional id. Contains each transactional id's current producer id, and the
+    /// producer ids in its latest decisions.
     by_producer: BTreeMap<ProducerId, Arc<str>>,
     /// The ids with an open or ending transaction.
     unfinished: BTreeSet<Arc<str>>,
     /// The ids with no open or ending transaction, sorted by last use.
     idle: BTreeSet<(Wall, Arc<str>)>,
-    /// The ids whose ending transaction has completed, but whose completion is not in the journal yet. Writing it is
-    /// deferred because no response waits for it. The id's next record usually includes the completion, which saves an
+    /// The ids whose ending transaction has completed, but whose completion is not in the journal yet. The write is
+    /// deferred because no response depends on it. The id's next record usually includes the completion, which saves an
     /// fsync.
     completed: BTreeSet<Arc<str>>,
     joins: BTreeMap<(ProducerId, LaneId), PendingJoin>,
@@ -171,7 +173,7 @@ impl Coordinator {
         self.ids.values().filter(|id| id.state.open.is_some()).count()
     }
 
-    /// Executes a client's request. A rejection must not be sent until the journal is committed up to its end.
+    /// Executes a client's request. A rejection must not be sent until the journal is committed up to its current end.
     pub fn handle(
         &mut self,
         cx: &mut Context<'_>,
@@ -192,8 +194,8 @@ impl Coordinator {
             }
             (None, _) => Err(UNKNOWN_ID),
         };
-        // I19: a deposed coordinator must not give a final response, and only a commit proves that it has not been
-        // deposed.
+        // I19: a deposed coordinator must not give a final response, and only a commit proves that this coordinator has
+        // not been deposed.
         if cx.journal.end() == journal_end && !matches!(result, Ok(Answer::Now(_) | Answer::Later))
         {
             write_barrier(cx.journal);
@@ -248,8 +250,8 @@ impl Coordinator {
             return true;
         }
 
-        // Keep the last part of the share from a program that leaks ids such as `job-1`, `job-2`, because other
-        // programs may use the same account.
+        // Do not give the last part of the account's share to a program that leaks ids such as `job-1` and `job-2`,
+        // because other programs may use the same account.
         let stem = name.split(|letter: char| letter.is_ascii_digit()).next().unwrap_or_default();
         let mut from_stem = self.ids.range::<str, _>((Bound::Included(stem), Bound::Unbounded));
         from_stem.nth(SIMILAR_IDS_MAX - 1).is_none_or(|(other, _)| !other.starts_with(stem))
@@ -397,8 +399,8 @@ impl Coordinator {
         }
     }
 
-    /// Adds the messages that are due to `out`. Join responses come first, because a lane that got one after a decision
-    /// would have to ask again.
+    /// Adds the messages that are due to `out`. Join responses come first, because a lane that got its join response
+    /// after a decision would have to ask again.
     pub fn take_messages(&mut self, cx: &mut Context<'_>, out: &mut Vec<CommitMessage>) {
         let (now, journal_end) = (cx.now.monotonic, cx.high_watermark);
         self.joins.retain(|&(producer_id, lane), join| {
@@ -410,8 +412,8 @@ impl Coordinator {
             else {
                 return false;
             };
-            // The response is based on the state now, not when the lane asked. If the transaction has ended, the lane
-            // asks again.
+            // Base the response on the current state, not on the state at the time when the lane asked. If the
+            // transaction has ended, the lane asks again.
             let open = id
                 .state
                 .open
@@ -475,7 +477,7 @@ impl Coordinator {
             self.change(cx, &name, |handler| handler.abort());
         }
         for name in std::mem::take(&mut self.completed) {
-            // Nothing that a client or a lane waits for has changed, so `written_end` stays.
+            // Leave `written_end` unchanged, because no client or lane waits for this record.
             if let Some(id) = self.ids.get(&name) {
                 cx.journal.push(&name, Record::State(id.state.clone()));
             }
@@ -629,7 +631,8 @@ pub fn join_refusal(code: ErrorCode) -> Refusal {
     known.into_iter().find(|refusal| refusal.code == code).unwrap_or(unknown)
 }
 
-/// Any pending record already acts as a barrier, so barriers never pile up while the log is rejecting appends.
+/// Adds a barrier to the journal unless a record is already pending. Any pending record acts as a barrier, so barriers
+/// never pile up while the log is rejecting appends.
 fn write_barrier(journal: &mut Journal) {
     if journal.backlog() == 0 {
         journal.push(&Arc::default(), Record::Barrier);

@@ -30,27 +30,28 @@ pub enum Record {
 pub struct IdState {
     /// Only this producer may open a transaction.
     pub(super) producer: ProducerEpoch,
-    /// The producer before its last epoch change. An `Init` that names it is a retry, and gets `producer`.
+    /// The producer id and epoch before the last epoch change. An `Init` that names them is a retry, and gets
+    /// `producer` in response.
     pub(super) previous: Option<ProducerEpoch>,
     pub(super) timeout_ms: u32,
     pub(super) used_at: Wall,
     pub(super) open: Option<Transaction>,
-    /// The transaction before `open`, until all its lanes have confirmed the decision.
+    /// The transaction that preceded `open`. It is kept until all its lanes have confirmed the decision.
     pub(super) ending: Option<Ending>,
     /// The latest decision, kept for responding to retries.
     pub(super) last_end: Option<LastEnd>,
-    /// The sender of the latest `Init`. No other principal may write under the id. Unknown in records that predate
-    /// cluster version 3.
+    /// The sender of the latest `Init`. No other principal may write under the id. The owner is unknown in records that
+    /// predate cluster version 3.
     pub(super) owner: Account,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Transaction {
-    /// The journal offset of its first record.
+    /// The journal offset of the transaction's first record.
     pub number: Offset,
     pub began_at: Wall,
-    /// Each lane with the first partition that was added for it. A lane is removed from the list when it confirms the
-    /// decision.
+    /// The transaction's lanes, each with the first partition that was added in that lane. A lane is removed from the
+    /// list when it confirms the decision.
     pub lanes: Vec<(LaneId, PartitionId)>,
 }
 

@@ -17,7 +17,7 @@ impl Config {
 /// Each setting under its full name, such as `log.flush`.
 fn settings(config: &Config) -> Vec<(String, Value)> {
     let mut settings = Vec::new();
-    // Any value that can be read from a file can also be serialized.
+    // Serialization does not fail, because any value that can be read from a file can also be serialized.
     for (key, value) in Table::try_from(config).unwrap_or_default() {
         match value {
             Value::Table(section) => settings

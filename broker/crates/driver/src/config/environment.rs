@@ -15,7 +15,7 @@ use super::{Config, ConfigError, security, sizes};
 /// Prefix of all variables.
 pub const PREFIX: &str = "CORELOG_";
 
-/// Short for `CORELOG_LOG_LEVEL`, which wins if both are set.
+/// A short alias for `CORELOG_LOG_LEVEL`. The long name wins if both are set.
 const LOG: &str = "CORELOG_LOG";
 
 struct Setting<'a> {
@@ -50,7 +50,7 @@ pub fn overlay(
             )));
         }
         let value = read(setting.key, setting.default, &text).and_then(|value| {
-            // Parsed alone, so that an error names this setting.
+            // Parse the value on its own, so that an error can name this setting.
             let mut alone = Table::new();
             insert(&mut alone, setting, value.clone());
             match Value::Table(alone).try_into::<Config>() {
@@ -88,7 +88,7 @@ fn insert(table: &mut Table, setting: &Setting<'_>, value: Value) {
         return;
     };
     let inner = table.entry(section).or_insert_with(|| Value::Table(Table::new()));
-    // Any other type in the file is reported later as a wrong value.
+    // If the file gives this section a value that is not a table, that value is reported later as invalid.
     if let Value::Table(inner) = inner {
         inner.insert(setting.key.into(), value);
     }
@@ -144,7 +144,7 @@ fn refuse_near(
     settings: &[Setting<'_>],
 ) -> Result<(), ConfigError> {
     let name = variable.strip_prefix(PREFIX).unwrap_or(variable);
-    // Created by a container platform for a service.
+    // Container platforms create variables with such names for their services.
     if ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"].iter().any(|part| name.contains(part))
         || name.ends_with("_PORT") && text.contains("://")
     {

@@ -51,7 +51,7 @@ impl Default for KafkaSettings {
 /// An unresolved host and an optional port.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Advertised<'a> {
-    /// An IPv6 address has no brackets here.
+    /// The host. An IPv6 address is stored without brackets.
     pub host: &'a str,
     pub port: Option<u16>,
 }
@@ -79,7 +79,8 @@ impl<'a> Advertised<'a> {
 }
 
 impl KafkaSettings {
-    /// The settings for a broker in a local cluster, given the number of ports that the brokers before it use.
+    /// Returns the settings for one broker of a local cluster. `ports` is the number of ports that the preceding
+    /// brokers use.
     pub fn shifted(&self, ports: usize) -> Self {
         let port = Advertised::parse(&self.advertise).and_then(|advertised| advertised.port);
         let advertise = match (self.advertise.rsplit_once(':'), port) {

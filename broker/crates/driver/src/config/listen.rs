@@ -8,14 +8,15 @@ use serde::{Deserialize, Serialize};
 #[serde(try_from = "String", into = "String")]
 pub enum Listen {
     Off,
-    /// A fixed offset above the broker's own port, so that brokers on the same host get different ports. Falls back to
-    /// any free port if that one is taken.
+    /// Listens at a fixed offset above the broker's own port, so that brokers on the same host get different ports. If
+    /// the resulting port is taken, any free port is used.
     Auto,
     At(SocketAddr),
 }
 
 impl Listen {
-    /// The setting for a broker in a local cluster, given the number of ports that the brokers before it use.
+    /// Returns the setting for one broker of a local cluster. `ports` is the number of ports that the preceding brokers
+    /// use.
     pub fn shifted(self, ports: usize) -> Self {
         match self {
             Self::At(first) if first.port() != 0 => {

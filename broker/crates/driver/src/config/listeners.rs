@@ -22,7 +22,8 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// The entry for a broker in a local cluster, given the number of ports that the brokers before it use.
+    /// Returns the entry for one broker of a local cluster. `ports` is the number of ports that the preceding brokers
+    /// use.
     pub fn shifted(&self, ports: usize) -> Self {
         let shift = |port: u16| port.saturating_add(ports as u16);
         let listen = SocketAddr::new(self.listen.ip(), shift(self.listen.port()));

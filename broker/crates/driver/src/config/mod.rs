@@ -95,8 +95,8 @@ pub struct Config {
     /// Accepts lost files even though the bucket may have their records. Can only be set on the command line.
     #[serde(skip)]
     pub ignores_bucket: bool,
-    /// The cluster never has any brokers other than `cluster.brokers`, so the first startup does not wait for others.
-    /// Set for an in-process cluster, and never read from a file.
+    /// Declares that the cluster never has any brokers other than `cluster.brokers`, so the first startup does not wait
+    /// for others. Set for an in-process cluster, and never read from a file.
     #[serde(skip)]
     pub lists_all_brokers: bool,
     /// The numbers of the data directories that are permanently lost. Not read from the file.
@@ -112,7 +112,7 @@ pub struct Config {
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     Text,
-    /// One object per line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -138,8 +138,8 @@ pub struct NetworkSettings {
     /// Maximum number of connections per shard from one address.
     pub connections_per_address_max: u32,
     /// Maximum number of connections per shard from one address that have not sent their preamble yet. A broker with a
-    /// cluster key ignores this setting. Instead, once 1,024 handshakes are pending, it drops one from the address that
-    /// has the most.
+    /// cluster key ignores this setting. Instead, once 1,024 handshakes are pending, it drops a handshake from the
+    /// address that has the most.
     pub preambles_per_address_max: u32,
     /// Time limit for the first 16 bytes of a connection, including its TLS handshake.
     pub preamble_ms_max: u64,
@@ -156,8 +156,8 @@ pub struct RuntimeSettings {
     /// Allows `cores` to list a core more than once. Meant for experiments, because shards that share a core delay each
     /// other.
     pub share_cores: bool,
-    /// How long an idle executor spins before it sleeps. Must not be used with durable writes, because fsyncs run on
-    /// the same core.
+    /// How long an idle executor spins before it sleeps. Spinning must not be used with durable writes, because fsyncs
+    /// run on the same core.
     pub spin_us: u64,
     /// The process aborts if a shard sends no heartbeat for this long.
     pub watchdog_ms: u64,
@@ -171,11 +171,11 @@ pub struct RuntimeSettings {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum IoChoice {
-    /// io_uring if the host allows it, and otherwise threads.
+    /// Uses io_uring if the host allows it, and threads otherwise.
     Auto,
-    /// The broker does not start without io_uring.
+    /// Requires io_uring. The broker does not start without it.
     IoUring,
-    /// epoll, with a thread pool for disk I/O.
+    /// Uses epoll, with a thread pool for disk I/O.
     Threads,
 }
 
@@ -306,8 +306,9 @@ impl Config {
         Ok(Self { removed_settings, ..config })
     }
 
-    /// For application tests: accepts data directories on tmpfs, where acknowledged data is not durable. Also shrinks
-    /// the settings that still have their defaults, so that the broker fits in a 256 MiB tmpfs.
+    /// Configures the broker for application tests. Data directories on tmpfs are accepted, although acknowledged data
+    /// is not durable there. Settings that still have their defaults are reduced, so that the broker fits in a 256 MiB
+    /// tmpfs.
     pub fn make_volatile(&mut self) {
         let defaults = Self::default();
         self.is_volatile = true;
@@ -421,8 +422,8 @@ impl Config {
     }
 }
 
-/// Returns an error that names the invalid setting. The parser's error for the whole file does not name it, so each
-/// setting is parsed on its own.
+/// Returns an error that names the invalid setting. The parser's error for the whole file does not name the setting, so
+/// each setting is parsed on its own.
 fn wrong_value(table: toml::Table, error: &toml::de::Error) -> ConfigError {
     let alone = |key: String, value| toml::Table::from_iter([(key, value)]);
     for (key, value) in table {

@@ -60,8 +60,8 @@ impl Config {
         }
     }
 
-    /// The number of shards outside the pools. Only these listen on shared ports, so a pool gets only the connections
-    /// that explicitly ask for its shards.
+    /// The number of shards outside the pools. Only those shards listen on shared ports, so a pool gets only the
+    /// connections that explicitly ask for its shards.
     pub(crate) fn ordinary_shards(&self, shards: usize) -> usize {
         self.pools.iter().fold(shards, |left, pool| left.saturating_sub(pool.shards.into()))
     }

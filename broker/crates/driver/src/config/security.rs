@@ -207,7 +207,8 @@ impl TlsSettings {
         })
     }
 
-    /// Returns `None` if the broker does not accept client certificates.
+    /// Returns the rule that derives a principal from a client certificate, or `None` if the broker does not accept
+    /// client certificates.
     pub(crate) fn naming(&self) -> Option<CertificateNaming> {
         is_set(&self.client_ca).then(|| self.principal.0.clone())
     }
@@ -264,7 +265,7 @@ mod tests {
         (format!("CORELOG_{}", key.replace('.', "_").to_uppercase()), value.to_owned())
     }
 
-    /// Each setting is missing or empty in turn, in the file and in the environment.
+    /// Tries each setting in turn, leaving it out or empty, both in the file and in the environment.
     #[test]
     fn missing_or_empty_setting_refuses_the_start() {
         assert_eq!(check(&file(SETTINGS), vec![]), Ok(()));

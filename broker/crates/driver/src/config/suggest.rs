@@ -25,8 +25,8 @@ pub fn unknown_key(given: &Table, known: &Table) -> Option<String> {
     }
 }
 
-/// Whether a name with this many wrong letters is near enough for a suggestion: at most a third of its letters, plus
-/// one.
+/// Whether a name with this many wrong letters is close enough for a suggestion. The limit is a third of the name's
+/// length, plus one.
 pub fn is_near(letters: usize, name: &str) -> bool {
     letters <= 1 + name.chars().count() / 3
 }

@@ -1,5 +1,5 @@
-//! Slows down a disk on purpose, to show that a measurement detects it. Also lets a test skew a clock. Both work only
-//! in builds with debug assertions, so never in a release.
+//! Slows down a disk on purpose, to show that a measurement detects the slowdown. Also lets a test skew a clock. Both
+//! work only in builds with debug assertions, so never in a release.
 //!
 //! `CORELOG_DELAYS=write=50,flush=1000` adds these microseconds to each write and each fsync.
 
@@ -22,7 +22,7 @@ thread_local! {
         let text = std::env::var("CORELOG_DELAYS").unwrap_or_default();
         Cell::new(parse(&text).unwrap_or_else(|wrong| panic!("CORELOG_DELAYS: {wrong}")))
     };
-    /// When the delayed request that occupies the device finishes.
+    /// The time at which the delayed request that occupies the device finishes.
     static OCCUPIED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
@@ -32,12 +32,12 @@ pub struct Delays {
     pub write: Duration,
     pub flush: Duration,
     pub create: Duration,
-    /// Reads and zeroing occupy the device, so writes have to wait for them.
+    /// The delay for a read. Reads and zeroing occupy the device, so writes have to wait for them.
     pub read: Duration,
     pub zero: Duration,
 }
 
-/// Fails a test that would otherwise run without its fault.
+/// Panics unless this build applies delays, so that a test cannot silently run without its injected fault.
 pub fn assert_enabled() {
     if !IS_ENABLED {
         panic!("delays and wrong clocks need a build with debug assertions");

@@ -65,7 +65,7 @@ impl Directories {
     }
 }
 
-/// What the configuration expects of the data directories.
+/// The requirements that the configuration places on the data directories.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Expected {
     /// The required cluster, if one is configured.
@@ -100,7 +100,7 @@ pub fn read_all(paths: &[PathBuf]) -> Result<Vec<Listed<'_>>, StartError> {
 
 /// The identity that the broker wrote most recently.
 pub fn newest(listed: &[Listed<'_>]) -> Option<Identity> {
-    // Reversed, so that the first directory wins a tie.
+    // Iterate in reverse, so that the first directory wins a tie.
     listed
         .iter()
         .rev()
@@ -130,7 +130,8 @@ pub fn establish(
         && listed.iter().all(is_of_first_start)
         && newest(&listed).is_none_or(|identity| identity.age <= 1)
     {
-        // The first startup was interrupted between two directories. No data was stored yet, so start over.
+        // The first startup was interrupted after it had initialized only some of the directories. No data was stored
+        // yet, so start over.
         listed.iter_mut().for_each(|directory| directory.identity = None);
     }
     let known = newest(&listed);
@@ -148,7 +149,7 @@ pub fn establish(
         .max()
         .unwrap_or_default();
     let age = newest_age.max(1);
-    // Directories are updated one after the other, so a difference of one is normal.
+    // Directories are updated one after the other, so it is normal for their ages to differ by one.
     let age_min = newest_age.saturating_sub(1);
     for directory in &listed {
         // The metadata directory must never be outdated, even if the operator accepts lost files. Otherwise the broker
@@ -292,8 +293,9 @@ pub fn check_directory(
     age_min: u32,
 ) -> Result<(), StartError> {
     match identity {
-        // A directory with lane files but no identity is rejected. The exception is one with only metadata files after
-        // the first startup, which is left over from an interrupted copy of the metadata.
+        // A directory with lane files but no identity is rejected. There is one exception: after the first startup, a
+        // directory that has only metadata files is accepted, because those files are left over from an interrupted
+        // copy of the metadata.
         None if holds_data_lanes(path) || holds_lanes(path) && last.directory_count == 0 => {
             Err(foreign(path, "no broker (it holds data without an identity)", "a broker"))
         }
@@ -357,7 +359,8 @@ fn assign_numbers(
     }
 }
 
-/// Puts the metadata in the `first` directory, unless it is already there. The identities then switch to that copy.
+/// Copies the metadata to the `first` directory, unless it is already there. The identity files are then updated to
+/// point to that copy.
 fn bring_metadata(
     directories: &Directories,
     last: &Identity,
@@ -433,7 +436,8 @@ pub fn sync_folders(directory: &Path) -> io::Result<()> {
         .try_for_each(|folder| File::open(folder)?.sync_all())
 }
 
-/// True if lane 0 has neither a manifest nor a file, although another lane has a manifest. Lane 0 always starts first.
+/// Whether lane 0 has neither a manifest nor any file, although another lane has a manifest. Lane 0 always starts
+/// first, so its files must have been lost.
 fn has_lost_metadata(holder: &Path, directories: &Directories) -> bool {
     !holder.join(METADATA_MANIFEST).exists()
         && !holder.join(recover::METADATA_FILE).exists()

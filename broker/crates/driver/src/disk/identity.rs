@@ -11,7 +11,7 @@
 //! ```
 //!
 //! The inode and birth time are those of this file itself, so they reveal a file-by-file copy. A whole-disk snapshot
-//! preserves both, and is detected by its different address instead.
+//! preserves both, so it is detected by the broker's different address instead.
 //!
 //! The age is a counter that detects disks restored from an old copy. It is incremented soon after each startup and
 //! periodically while the broker runs. It is written to all directories before the cluster learns it, and is
@@ -76,7 +76,8 @@ pub struct Identity {
     pub number: u32,
     /// The broker has started with a cluster key, and never starts without one again.
     pub is_secured: bool,
-    /// The cluster id in the segment headers. A recovery gives the broker a different `cluster`.
+    /// The cluster id in the segment headers. It differs from `cluster` after a recovery, which gives the broker a new
+    /// cluster id.
     pub files_cluster: ClusterId,
     /// Increases whenever the set of directories or the cluster changes. The directory with the highest generation is
     /// authoritative.
@@ -86,7 +87,8 @@ pub struct Identity {
     pub in_use: DirectorySet,
     /// A checksum of the `host:port` that the broker advertised when it last started in a cluster, or 0 if unknown.
     pub address: u32,
-    /// Determined when the file is read. Writing a file makes it an original.
+    /// Whether the identity file is the original or a copy. This is determined when the file is read. A file that the
+    /// broker writes is always an original.
     pub origin: Origin,
 }
 
@@ -97,11 +99,11 @@ pub enum Origin {
     Copy,
 }
 
-/// The properties of a file that no program can copy.
+/// The properties of a file that no program can carry over to a copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Stamp {
     inode: u64,
-    /// Nanoseconds since the Unix epoch, or 0 if the file system does not report it.
+    /// The file's birth time in nanoseconds since the Unix epoch, or 0 if the file system does not report it.
     born_ns: u64,
 }
 

@@ -10,8 +10,8 @@
 //! | bulk writes | large write groups, the cleaner, copies between disks | appends small write groups to this device |
 //!
 //! Nothing starves, because a shard may always have one request per budget in flight, and serves its files round-robin.
-//! A shard thus never waits for another shard and needs no message from it. It renews a budget's deadline only ten
-//! times a second, so small write groups rarely touch shared memory.
+//! A shard thus never waits for another shard and needs no messages from other shards. A shard renews a budget's
+//! deadline only ten times a second, so small write groups rarely touch shared memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -30,15 +30,15 @@ use super::directories::Directories;
 /// fsyncs.
 const REQUESTS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
 /// The bytes in flight allowed by an enforced budget, about half a millisecond of work for an SSD. The last request may
-/// exceed this.
+/// take the total over this limit.
 const BUDGET_BYTES: u64 = 512 << 10;
-/// A shorter read occupies a device about as long as one of this size.
+/// The minimum size that is counted for a read, because a shorter read occupies a device for about as long.
 const READ_BYTES_MIN: u32 = 32 << 10;
 /// The largest append that suggests a low-volume producer.
 const SMALL_WRITE_GROUP_BYTES_MAX: u32 = 16 << 10;
 /// How many consecutive small appends indicate a low-volume producer. A bulk load also has isolated small appends.
 const SMALL_APPENDS_MIN: u32 = 4;
-/// How long after a write group another one is expected.
+/// How long after one write group the next one is still expected.
 const WRITE_GROUPS_EXPECTED_FOR: Nanos = Nanos::from_millis(500);
 const ANNOUNCE_INTERVAL: Nanos = Nanos::from_millis(100);
 
@@ -55,12 +55,12 @@ struct Device {
 #[derive(Debug, Default)]
 struct Budget {
     bytes_in_flight: AtomicU64,
-    /// A [`Monotonic`] time.
+    /// The [`Monotonic`] time until which the budget is enforced.
     in_force_until: AtomicU64,
 }
 
 impl Devices {
-    /// Directories in the same file system share a device.
+    /// Determines the device of each directory. Directories in the same file system share a device.
     pub fn of(directories: &Directories) -> Self {
         let mut by_number: BTreeMap<_, Device> = BTreeMap::new();
         let devices = directories.iter().map(|(directory, path)| {
@@ -177,7 +177,8 @@ impl Pacing {
 #[derive(Debug)]
 struct Queue {
     budget: Arc<Budget>,
-    /// Files are served round-robin, so that a reader of recent records does not wait for all readers of old ones.
+    /// The held requests, grouped by file. Files are served round-robin, so that a reader of recent records does not
+    /// wait for all readers of old records.
     held: VecDeque<HeldRequests>,
     started: Vec<Charge>,
     next_announcement: Monotonic,
@@ -218,7 +219,8 @@ impl Queue {
         }
     }
 
-    /// Two shards may both see the same free capacity, but that only lets one extra request start.
+    /// Whether the budget allows another request. Two shards may both see the same free capacity, but that only lets
+    /// one extra request start.
     fn has_room(&self, now: Monotonic) -> bool {
         now.0 >= self.budget.in_force_until.load(Relaxed)
             || self.budget.bytes_in_flight.load(Relaxed) < BUDGET_BYTES
@@ -253,7 +255,7 @@ mod tests {
     const FILE: FileId = FileId(1);
     const FLUSH: DiskRequest = DiskRequest::Flush { file: FILE };
 
-    /// Shards of a broker with two devices.
+    /// Creates the pacing state for each shard of a broker with two devices.
     fn shards<const COUNT: usize>() -> [Pacing; COUNT] {
         let devices = Devices([0, 1].map(|number| (DirectoryId(number), Device::default())).into());
         [(); COUNT].map(|()| Pacing::new(devices.clone()))

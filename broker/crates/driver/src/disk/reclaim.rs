@@ -55,7 +55,8 @@ impl Reclaimer {
 }
 
 fn shrink(file: &File, folder: &Path) -> io::Result<()> {
-    // The removal must be durable first, or a crash could bring back the name with half a segment.
+    // Make the removal durable before truncating the file. Otherwise a crash could bring the file back with only half
+    // of its segment.
     File::open(folder)?.sync_all()?;
     for steps in (0..file.metadata()?.len().div_ceil(STEP_BYTES)).rev() {
         let began = Instant::now();

@@ -68,7 +68,7 @@ pub struct NewBroker {
     pub number: u32,
     /// The broker's number in the old cluster.
     pub old_number: u32,
-    /// Empty if the broker is on another host.
+    /// The broker's data directories. Empty if the broker is on another host.
     pub directories: Vec<PathBuf>,
 }
 
@@ -105,7 +105,7 @@ impl Recovery {
     }
 
     /// Compares the survivors with the newest usable restore point in their bucket. Returns a message for the operator
-    /// if they are missing nothing, or `None` if the cluster had no bucket.
+    /// if the survivors are missing nothing, or `None` if the cluster had no bucket.
     ///
     /// # Errors
     /// If the bucket has records that the survivors lack, or if that cannot be ruled out.
@@ -150,7 +150,8 @@ impl Recovery {
         )))
     }
 
-    /// Whether a broker with a cluster key has run on the directories. It needs that key again.
+    /// Whether a broker with a cluster key has run on the directories. If so, the recovered broker needs that key
+    /// again.
     pub fn is_secured(&self) -> bool {
         self.survivors.iter().any(|survivor| survivor.identity.is_secured)
     }

@@ -26,8 +26,9 @@ const FILES_PER_CHECK: usize = 256;
 pub struct OpenFile {
     pub direct: DirectFile,
     pub path: PathBuf,
-    /// False once a file opened with `O_DSYNC` has been fsynced, because each later write is durable when it completes.
-    /// The first fsync is needed for the file's allocation and for writes by an earlier process.
+    /// Whether an fsync is needed. For a file opened with `O_DSYNC`, this becomes false after the first fsync, because
+    /// each later write is durable when it completes. The first fsync is needed for the file's allocation and for
+    /// writes by an earlier process.
     pub needs_flush: Cell<bool>,
     /// Whether the file was written since the last path check.
     pub was_written: Cell<bool>,
@@ -135,7 +136,8 @@ impl Disks {
         self.enqueue_paced(now);
     }
 
-    /// Logs an I/O error with its file, which the shard knows only by number. The shard handles other errors by itself.
+    /// Logs an I/O error together with the affected file, because the shard knows files only by number. The shard
+    /// handles other errors by itself.
     pub fn on_failed(&mut self, request: &DiskRequest, error: DiskError) {
         if error != DiskError::Io {
             return;

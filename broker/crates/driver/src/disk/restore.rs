@@ -34,15 +34,16 @@ pub const UNFINISHED_FILE: &str = "restore.unfinished";
 /// A report for the operator that lists every partition's end and all losses. No broker reads it.
 pub const REPORT_FILE: &str = "restore.report";
 
-/// A restore issues many requests, and must not have to start over because one of them failed.
+/// How many times a failed bucket request is retried. A restore issues many requests, and must not have to start over
+/// because one of them failed.
 const RETRIES_MAX: usize = 2;
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// The operator's choices. [`Request`] explains them.
+/// The operator's options for a restore. [`Request`] explains them.
 #[derive(Clone, Debug)]
 pub struct Restore {
     pub url: String,
-    /// The first one gets the metadata.
+    /// The data directories to fill. The first one gets the metadata.
     pub directories: Vec<PathBuf>,
     pub point: PointChoice,
     pub topic: Option<String>,
@@ -150,7 +151,7 @@ pub(super) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
     })
 }
 
-/// Marks the directories as unfinished, and removes what an earlier attempt has left.
+/// Marks the directories as unfinished, and removes the files left by an earlier attempt.
 fn begin(directories: &[PathBuf]) -> Result<(), StartError> {
     let is_marked = |directory: &Path| directory.join(UNFINISHED_FILE).exists();
     let broker_of = |directory: &Path| Some(identity::read(directory).ok()??.broker);

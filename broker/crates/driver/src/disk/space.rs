@@ -12,10 +12,10 @@ use crate::executor::command::{Command, ShardHandle};
 use crate::process::periodic_thread::PeriodicThread;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Scanning all files takes at most 1/N of the time, where N is this value.
+/// Scanning all files may take at most 1/N of the elapsed time, where N is this value.
 const WALK_SHARE: u32 = 200;
 
-/// Reports to all shards now, and then periodically from a thread.
+/// Reports the measurements to all shards now, and then periodically from a thread.
 pub fn start(
     directories: Directories,
     shards: Vec<ShardHandle>,

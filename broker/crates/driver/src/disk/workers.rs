@@ -26,8 +26,8 @@ use crate::executor::core::{Core, Life};
 /// The largest single read or write. Longer requests are split.
 const IO_BYTES_MAX: usize = 1 << 20;
 
-/// The smallest read whose buffer the slot adopts instead of copying. Smaller reads are cheap to copy, and would
-/// fragment glommio's registered memory.
+/// Reads of at least this size are not copied: the slot adopts the read's buffer instead. Smaller reads are cheap to
+/// copy, and keeping their buffers would fragment glommio's registered memory.
 const ADOPTED_BYTES_MIN: usize = 64 << 10;
 
 type Outcome = Result<DiskDone, DiskError>;
@@ -58,7 +58,7 @@ pub async fn work(core: Rc<Core>) {
 
 async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
     match request {
-        // The two requests on the append path come first.
+        // `Write` and `Flush` are listed first because they are the two requests on the append path.
         DiskRequest::Write { file, position, slot, len } => {
             let written = write(core, file, position, slot, len as usize).await;
             core.with(|inner| inner.memory.release(slot));
@@ -182,7 +182,7 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
     check_full_length(written, first_len)?;
 
     for done in (first_len..len).step_by(IO_BYTES_MAX) {
-        // Only write groups larger than 1 MiB get here. Each additional part is copied.
+        // Only write groups larger than 1 MiB get here. Each part after the first is copied into its own buffer.
         let part = (len - done).min(IO_BYTES_MAX);
         let mut buffer = Buffer::new(part);
         core.with(|inner| {
@@ -231,7 +231,7 @@ async fn zero(core: &Core, file: FileId, position: u64, len: usize) -> Outcome {
 
 /// Returns `len` zeros for a write, at most [`IO_BYTES_MAX`].
 fn zeros(core: &Core, len: usize) -> WriteBytes {
-    // Registered memory is reserved for write groups.
+    // Use unregistered memory, because registered memory is reserved for write groups.
     let allocate = || Buffer::unregistered(IO_BYTES_MAX);
     core.with(|inner| inner.disks.zeros.get_or_insert_with(allocate).prefix(len))
 }
@@ -366,7 +366,7 @@ pub async fn probe(directory: &Path) -> io::Result<()> {
     let path = directory.join(identity::FILE);
     let file = DirectFile::open(&path, OpenMode::default()).await?;
     let [first, second] = identity::COPIES;
-    // One of the two copies may be unreadable.
+    // Fall back to the second copy of the identity, because one of the two copies may be unreadable.
     let read = match file.read_at(first, BLOCK_BYTES).await {
         Err(_) => file.read_at(second, BLOCK_BYTES).await,
         read => read,

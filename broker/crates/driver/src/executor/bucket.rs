@@ -15,7 +15,8 @@ pub struct BucketHandle {
     shard: ShardHandle,
 }
 
-/// The worker's threads will run on the calling thread's cores, not on the core of the shard that starts them.
+/// Creates the bucket worker. Its threads will run on the calling thread's cores, not on the core of the shard that
+/// starts them.
 pub fn new_worker(directories: &Directories, shard_cores: &[Option<usize>]) -> Arc<Worker> {
     let cores = spare_or_all(allowed_cores(), shard_cores);
     let paths = directories.iter().map(|(_, path)| path.to_owned()).collect();
@@ -23,8 +24,8 @@ pub fn new_worker(directories: &Directories, shard_cores: &[Option<usize>]) -> A
     Arc::new(Worker::new(paths, move || _ = pin_thread(&cores)))
 }
 
-/// Returns the cores that have no shard, or all cores if every one has a shard. Reading a directory uses dozens of
-/// threads, and the kernel would otherwise spread them over all the shards' cores.
+/// Returns the cores that have no shard, or all cores if every core has a shard. Reading a directory uses dozens of
+/// threads, and the kernel would otherwise spread those threads over all the shards' cores.
 fn spare_or_all(cores: Vec<usize>, shard_cores: &[Option<usize>]) -> Vec<usize> {
     let mut spare = cores.clone();
     spare.retain(|core| !shard_cores.contains(&Some(*core)));

@@ -9,7 +9,7 @@ use corelog_protocol::time::WallCache;
 /// The clock starts at one second, so that no valid time is 0.
 const FIRST_READING: Monotonic = Monotonic(1_000_000_000);
 
-/// All shards of a process count from the same instant.
+/// The instant from which all shards of the process count their time.
 fn start() -> Instant {
     static START: OnceLock<Instant> = OnceLock::new();
     *START.get_or_init(Instant::now)

@@ -59,10 +59,10 @@ pub enum Command {
     SpaceMeasured(Vec<corelog_shard::event::DirectoryMeasure>),
     /// Asks for the open files whose paths are due for a check. The reply echoes the number.
     ListFiles(usize, mpsc::Sender<(usize, Vec<(FileId, NamedFile)>)>),
-    /// A listed file is no longer at its path. The shard itself may have moved it in the meantime.
+    /// A listed file is no longer at its path. The shard itself may have moved the file in the meantime.
     FileMissed(FileId, NamedFile),
     DirectoryLost(DirectoryId),
-    /// From the handshake thread: an accepted connection for this shard.
+    /// The handshake thread has admitted a connection for this shard.
     Admit {
         stream: Stream,
         protocol: Protocol,
@@ -71,20 +71,20 @@ pub enum Command {
         /// The time that the connection spent on the handshake thread.
         handshake: std::time::Duration,
     },
-    /// From the handshake thread: the result of this shard's connection attempt.
+    /// The result of this shard's connection attempt, sent by the handshake thread.
     Dialed(DialId, Option<Stream>),
-    /// From the handshake thread: the result of `Effect::Verify`.
+    /// The result of `Effect::Verify`, sent by the handshake thread.
     Verified(Conn, Verdict),
-    /// From the helper thread: the result of `Effect::Offload`.
+    /// The result of `Effect::Offload`, sent by the helper thread.
     Offloaded {
         has_panicked: bool,
     },
-    /// From the bucket thread: the result of `Effect::Bucket`.
+    /// The result of `Effect::Bucket`, sent by the bucket thread.
     BucketDone(OpId, Box<BucketResult>),
-    /// From the handshake thread: it has rejected this many more connections.
+    /// The handshake thread has rejected this many more connections.
     Rejected(u64),
-    /// From the handshake thread: the CAs or revocation lists have changed, so the certificates of open connections
-    /// must be rechecked.
+    /// The CAs or revocation lists have changed, so the certificates of open connections must be rechecked. Sent by the
+    /// handshake thread.
     TrustChanged(Arc<Keyring>),
 }
 

@@ -51,7 +51,7 @@ pub enum Life {
     Recovering,
     Ready,
     Stopped,
-    /// Aborted: the shard gets no further events.
+    /// The shard has been aborted, and gets no further events.
     Dead,
 }
 
@@ -69,7 +69,7 @@ pub struct Inner {
     /// The buffer that all TLS connections receive into before decrypting.
     pub ciphertext: Box<[u8; CIPHERTEXT_BYTES]>,
     /// The handle to the handshake thread. Present if the broker has a cluster key, in which case every connection goes
-    /// through it.
+    /// through that thread.
     pub gate: Option<GateHandle>,
     /// The channel to the helper thread, until the shard exits.
     helper: Option<Sender<Task>>,
@@ -185,7 +185,7 @@ impl Inner {
         self.counters.each(visit);
     }
 
-    /// Reads from the shard between two steps, and sends the result to another thread.
+    /// Reads the shard's state between two steps, and sends the result to another thread.
     pub fn inspect<T>(
         &mut self,
         reply: &SyncSender<T>,

@@ -22,7 +22,8 @@ pub async fn sample_loop(core: Rc<Core>) {
     let (mut before, mut sampled_at) = (read(), Instant::now());
     let mut reported = None;
     while core.life() != Life::Dead {
-        // Do this before the first sleep, so that every shard knows the counter names by its first request.
+        // Report the counters before the first sleep, so that every shard knows the counter names before its first
+        // request arrives.
         let counted = core.with(|inner| inner.counters);
         if reported.replace(counted) != Some(counted) {
             let mut counters = Vec::new();
@@ -45,7 +46,8 @@ pub async fn sample_loop(core: Rc<Core>) {
     }
 }
 
-/// Nanoseconds on the core, nanoseconds in the run queue, and time slices. `None` if the kernel does not count them.
+/// Returns the thread's nanoseconds on the core, its nanoseconds in the run queue, and its number of time slices.
+/// Returns `None` if the kernel does not count them.
 fn read_schedstat(file: &File) -> Option<[u64; 3]> {
     let mut bytes = [0; 64];
     let len = file.read_at(&mut bytes, 0).ok()?;

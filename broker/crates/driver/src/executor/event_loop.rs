@@ -74,7 +74,7 @@ impl Inner {
         });
     }
 
-    /// Each source has its own time quantum, so that none can starve another.
+    /// Serves each source of input for its own time quantum, so that no source can starve another.
     fn serve_input(&mut self) {
         self.serve_quantum(
             |inner| inner.mailbox.take_next(),
@@ -91,7 +91,8 @@ impl Inner {
         );
     }
 
-    /// Stops early if a write or fsync has completed, but always serves at least one connection.
+    /// Serves the connections in one priority queue. Stops early if a write or fsync has completed, but always serves
+    /// at least one connection.
     fn serve_transfers(&mut self, priority: Priority, reactor: &Reactor) {
         let began = Instant::now();
         while let Some(conn) = self.connections.take_ready(priority) {
@@ -118,7 +119,8 @@ impl Inner {
         }
     }
 
-    /// The turn comes after the input, so that its write groups include the records from all connections.
+    /// Runs after the input has been served, so that the write groups of the shard's turn include the records from all
+    /// connections.
     fn serve_schedule(&mut self) {
         if self.schedule.take_due_deadline() {
             self.deliver(Event::Woken);

@@ -19,7 +19,8 @@ pub struct Helper {
 }
 
 impl Helper {
-    /// Must be called outside the shard's executor, whose core the thread would inherit.
+    /// Starts the helper thread. Must be called outside the shard's executor, because the thread would otherwise
+    /// inherit the executor's core.
     pub fn start(index: usize, shard: ShardHandle) -> io::Result<Self> {
         let (tasks, queue) = mpsc::channel::<Task>();
         let work = move || {

@@ -13,7 +13,7 @@ use crate::process::start_error::StartError;
 #[derive(Clone, Debug)]
 pub enum ChosenIo {
     AsConfigured(IoBackend),
-    /// Threads, since the host does not allow io_uring.
+    /// The broker has fallen back to threads, because the host does not allow io_uring.
     Fallback(Finding),
 }
 
@@ -53,13 +53,14 @@ impl ChosenIo {
         Some(format!("I/O runs on threads, which is just as durable but slower. {sentence}"))
     }
 
-    /// Starts one executor for each entry of `cores`. Returns their backend too, since this may still fall back.
+    /// Starts one executor for each entry of `cores`. Also returns the backend that they use, because starting them may
+    /// still cause a fallback to threads.
     pub(crate) fn start_executors(
         &self,
         config: &Config,
         cores: &[Option<usize>],
     ) -> Result<(IoBackend, Vec<IdleExecutor>), StartError> {
-        // Warn only once per process, because a local cluster runs several brokers in one.
+        // Warn only once per process, because a local cluster runs several brokers in one process.
         static WARNED: Once = Once::new();
         if let Some(warning) = self.warning() {
             WARNED.call_once(|| tracing::warn!("{warning}"));
@@ -72,7 +73,7 @@ impl ChosenIo {
         match IdleExecutor::start_all(cores, backend, config) {
             Ok(executors) => Ok((backend, executors)),
             // All of a user's processes share one locked-memory limit for their rings, so only an actual attempt shows
-            // whether these fit.
+            // whether this broker's rings fit.
             Err(error) if backend == IoBackend::IoUring => {
                 let finding = Finding::of_io_uring_error(&error);
                 Self::fall_back(config.runtime.io, finding)?.start_executors(config, cores)

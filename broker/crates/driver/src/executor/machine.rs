@@ -15,7 +15,7 @@ pub trait Machine {
     /// Calls `visit` with each counter, in a fixed order.
     fn each_counter(&self, visit: &mut dyn FnMut(&'static str, u64));
 
-    /// The shard, for observations. `None` for other machines.
+    /// Returns the shard, so that it can be observed. Returns `None` for other state machines.
     fn as_shard(&mut self) -> Option<&mut Shard> {
         None
     }

@@ -29,15 +29,16 @@ pub enum Mail {
 pub struct Mailbox {
     shard: ShardId,
     incoming: mpsc::Receiver<(ShardId, Mail)>,
-    /// One for each shard, this one included.
+    /// One recipient for each shard, including this shard.
     recipients: Arc<[Recipient]>,
-    /// Set by a signal, and cleared when the mailbox is found empty.
+    /// Whether messages may be waiting. A signal sets this flag, and finding the mailbox empty clears it.
     may_have_mail: bool,
 }
 
 struct Recipient {
     sender: mpsc::Sender<(ShardId, Mail)>,
-    /// An eventfd. It is watched edge-triggered, so each write is an event, and it is never read.
+    /// The eventfd that wakes the shard. It is polled in edge-triggered mode, so each write causes an event and the
+    /// eventfd never has to be read.
     signal: OwnedFd,
     /// Whether the recipient will check its messages without another signal.
     is_signaled: AtomicBool,
@@ -70,7 +71,7 @@ impl Mailbox {
         self.own().signal.as_fd()
     }
 
-    /// Never waits. No message is dropped while both shards run.
+    /// Sends a message without waiting. No message is dropped while both shards are running.
     pub fn send(&self, to: usize, mail: Mail) {
         let recipient = &self.recipients[to];
         let is_running = recipient.sender.send((self.shard, mail)).is_ok();

@@ -10,8 +10,8 @@ use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
-/// The limit on idle bytes across all size classes. The memory budget does not count them, so they must stay small
-/// relative to it.
+/// The limit on idle bytes across all size classes. The memory budget does not count idle bytes, so they must stay
+/// small relative to the budget.
 const IDLE_BYTES_MAX: usize = 24 << 20;
 /// How many bytes of each class one call to [`DmaMemory::free_unused`] frees, or one block if that is larger. This
 /// keeps the call short.
@@ -22,9 +22,11 @@ enum Contents {
     /// The slot is free.
     None,
     Block(Buffer),
-    /// The result of a disk read, which may be shorter than the slot. A change or a write first copies it into a block.
+    /// The result of a disk read, which may be shorter than the slot. The bytes are copied into a block before they are
+    /// changed or written to disk.
     Adopted(ReadBytes),
-    /// Bytes from another shard, with the same rules as an adopted read.
+    /// Bytes from another shard. Like an adopted read, they are copied into a block before they are changed or written
+    /// to disk.
     Moved(Vec<u8>),
 }
 
@@ -45,7 +47,7 @@ struct SlotState {
     capacity: usize,
     generation: u32,
     references: u32,
-    /// Writes and sends in flight.
+    /// The number of in-flight writes and sends that use this slot.
     lent: u32,
 }
 
@@ -61,7 +63,7 @@ pub struct DmaMemory {
 #[derive(Default)]
 struct IdleBlocks {
     classes: Vec<FreeList>,
-    /// Sum over all classes.
+    /// The total size of the idle blocks in all classes.
     bytes: usize,
 }
 
@@ -69,7 +71,7 @@ struct IdleBlocks {
 #[derive(Default)]
 struct FreeList {
     blocks: Vec<Buffer>,
-    /// Number of blocks at the bottom that were not taken since the last `free_unused`.
+    /// Number of blocks at the bottom of the stack that were not taken since the last `free_unused`.
     unused: usize,
 }
 
@@ -128,7 +130,7 @@ impl IdleBlocks {
 }
 
 impl SlotState {
-    /// Returns the slot's block. Adopted or moved bytes are first copied into one.
+    /// Returns the slot's block. Adopted or moved bytes are first copied into a block.
     #[inline]
     fn block(&mut self, idle: &mut IdleBlocks) -> &mut Buffer {
         if !matches!(self.contents, Contents::Block(_)) {
@@ -216,7 +218,7 @@ impl DmaMemory {
         self.idle.put(replaced);
     }
 
-    /// Marks the slot as being read by the kernel until [`Self::give_back`]. It must not change in the meantime.
+    /// Marks the slot as being read by the kernel until [`Self::give_back`]. The slot must not change in the meantime.
     pub fn lend(&mut self, slot: Slot) {
         self.state_mut(slot).lent += 1;
     }

@@ -1,4 +1,4 @@
-//! When a shard wants to run next: at its next turn, or at a deadline.
+//! Tracks when a shard wants to run next: at its next turn, or at a deadline.
 
 use std::time::Instant;
 

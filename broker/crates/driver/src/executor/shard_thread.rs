@@ -14,8 +14,8 @@ use super::tasks::{
 use crate::config::Config;
 use crate::process::periodic_thread::wait_finished;
 
-/// A thread whose executor has all the kernel resources it needs and is waiting for its shard. Dropping this makes the
-/// thread exit.
+/// A thread whose executor has all the kernel resources it needs and is waiting for its shard. Dropping this value
+/// makes the thread exit.
 pub struct IdleExecutor {
     setup: mpsc::Sender<Setup>,
     thread: JoinHandle<()>,
@@ -62,11 +62,11 @@ impl IdleExecutor {
         let (setup, setups) = mpsc::channel::<Setup>();
 
         let work = move || {
-            // Declared first, so that it reports after the executor is gone.
+            // Declare the reporter first, so that it is dropped, and sends its report, only after the executor is gone.
             let mut end_reporter = None;
             let run = async {
                 _ = result_sender.send(Ok(()));
-                // Blocks the executor, which has no other task yet.
+                // This blocks the executor, which is harmless because it has no other task yet.
                 if let Ok(setup) = setups.recv() {
                     end_reporter = Some(EndReporter { shard, reports: setup.reports.clone() });
                     tasks::run(setup).await;
@@ -117,7 +117,7 @@ impl ShardThread {
     }
 }
 
-/// Reports on drop that a shard's thread has exited, so that this also happens after a panic.
+/// Reports that a shard's thread has exited. The report is sent on drop, so that it is also sent after a panic.
 struct EndReporter {
     shard: usize,
     reports: mpsc::Sender<(usize, ShardReport)>,

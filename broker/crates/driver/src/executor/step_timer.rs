@@ -11,7 +11,7 @@ use super::counters::DriverCounters;
 /// The CPU time is read again before a step if the thread may have worked this long since the last reading. A step's
 /// time is therefore overestimated by at most about this much.
 const UNREAD_WORK_MAX: Nanos = Nanos::from_millis(1);
-/// Allowance for the system calls between two steps.
+/// The CPU time that is assumed for the system calls between two steps.
 const WORK_BETWEEN_STEPS: Nanos = Nanos(20_000);
 /// The longest-step counter covers the current period and the previous one.
 const PERIOD: Nanos = Nanos::from_secs(30);
@@ -20,7 +20,7 @@ const LONG_STEP: Nanos = Nanos::from_millis(5);
 #[derive(Debug, Default)]
 pub struct StepTimer {
     began_at: Monotonic,
-    /// How much more work may be done before the next reading, in nanoseconds.
+    /// How many more nanoseconds of work may be done before the CPU time is read again.
     until_reading_ns: u64,
     read_cpu_ns: u64,
     period_end: Monotonic,
@@ -37,7 +37,7 @@ impl StepTimer {
         }
     }
 
-    /// `cause` names the step in the log.
+    /// Ends the measurement of a step. `cause` names the step in the log.
     #[inline]
     pub fn end(
         &mut self,

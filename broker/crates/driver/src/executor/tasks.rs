@@ -39,7 +39,7 @@ pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// A buffer that was idle for this long may be freed.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What an executor needs to start.
+/// Everything that an executor needs to start.
 pub struct Setup {
     pub shard: usize,
     /// Creates the state machine on the executor's thread.
@@ -47,7 +47,7 @@ pub struct Setup {
     pub directories: Directories,
     pub devices: Devices,
     pub flush: FlushMethod,
-    /// Started outside the executor, because its thread would otherwise inherit the executor's core.
+    /// The reclaimer is started outside the executor, because its thread would otherwise inherit the executor's core.
     pub reclaimer: Reclaimer,
     pub helper: Helper,
     pub bucket: BucketHandle,
@@ -141,8 +141,7 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::Serve(listener, protocol) => {
             spawn(accept::accept_loop(Rc::clone(core), listener, protocol, accept_config));
         }
-        // The listener stays open: until the shard has released its lanes, other brokers must still be able to
-        // connect to it.
+        // Keep the listener open, because other brokers must be able to connect until the shard has released its lanes.
         Command::Stop => core.deliver(Event::Stop),
         Command::Exit => {}
         Command::Located(brokers) => core.deliver(Event::AddressesResolved { brokers }),

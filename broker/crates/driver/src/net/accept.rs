@@ -1,5 +1,5 @@
-//! Accepts connections. On the native port, it reads exactly the preamble and passes the socket to the shard that the
-//! preamble names, which reads all later bytes. A Kafka client stays on the shard that accepted it.
+//! Accepts connections. On the native port, the accept task reads only the preamble, and passes the socket to the shard
+//! that the preamble names. That shard reads all later bytes. A Kafka client stays on the shard that accepted it.
 //!
 //! A broker with a cluster key instead passes each socket, unread, to the handshake thread (`gate`).
 
@@ -154,7 +154,7 @@ async fn pass_to_gate(gate: &GateHandle, mut arrival: Arrival) {
 fn route(core: &Core, preamble: Preamble, socket: OwnedFd, peer: SocketAddr, config: AcceptConfig) {
     let wanted = usize::from(preamble.shard.0);
     // A client may send `ShardId::ANY`, or a shard number from when the broker had more shards. In both cases this
-    // shard serves it.
+    // shard serves the client.
     if wanted == config.shard || wanted >= config.shards {
         return core.with(|inner| inner.open_plain(socket, Protocol::Native, peer));
     }
@@ -166,7 +166,7 @@ fn route(core: &Core, preamble: Preamble, socket: OwnedFd, peer: SocketAddr, con
 
 /// Why a connection was not handed to a shard.
 enum PreambleFailure {
-    /// Closed without sending a byte, as port scanners and health checks do.
+    /// The peer closed the connection without sending a byte, as port scanners and health checks do.
     Silent,
     Refused(String),
 }
@@ -240,7 +240,7 @@ fn take_socket(stream: &Socket) -> Result<OwnedFd, String> {
         .set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))
         .map_err(|error| error.to_string())?;
 
-    // Some sandboxes lack this option. Their connections work without it.
+    // Ignore an error, because some sandboxes lack this option and connections work without it.
     _ = options.set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
     Ok(socket)
 }

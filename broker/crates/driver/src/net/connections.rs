@@ -31,9 +31,9 @@ const INCOMPLETE_RECORD_BYTES_MAX: usize = 2 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reading {
     Paused,
-    /// Into the buffer that all connections of the shard share.
+    /// The next bytes are read into the buffer that all connections of the shard share.
     Shared,
-    /// Into this range, for a single read.
+    /// The next bytes are read into this range. This applies to a single read.
     Target(Piece),
 }
 
@@ -44,7 +44,7 @@ pub enum Input {
     Drained,
     Available,
     /// The peer has closed or reset the connection. No further event will come, so we keep reading until a read reports
-    /// it.
+    /// the end.
     Ended,
 }
 
@@ -98,7 +98,7 @@ impl Stream {
 #[derive(Debug)]
 struct Outgoing {
     piece: Piece,
-    /// The last piece of its `Send`.
+    /// Whether this is the last piece of its `Send`.
     last: bool,
 }
 
@@ -122,7 +122,7 @@ pub struct Connection {
     pub closing: Closing,
     /// Whether the connection is waiting in one of the [`Priority`] queues.
     is_ready: bool,
-    /// The queue in which its large transfers wait.
+    /// The queue in which this connection's large transfers wait.
     transfer_priority: Priority,
     queue: VecDeque<Outgoing>,
     tls: Option<Box<Tls>>,
@@ -199,7 +199,8 @@ impl Connection {
         }
     }
 
-    /// If the kernel rejects this, the connection closes normally.
+    /// Makes closing the socket send a TCP reset. If the kernel rejects the socket option, the connection closes
+    /// normally.
     pub fn reset_on_close(&self) {
         _ = socket2::SockRef::from(&self.socket).set_linger(Some(std::time::Duration::ZERO));
     }
@@ -272,8 +273,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Encrypts more only once the kernel has taken all earlier ciphertext, which is also when a send counts as
-    /// complete.
+    /// Encrypts and sends queued data. More data is encrypted only once the kernel has taken all earlier ciphertext,
+    /// which is also when a send counts as complete.
     fn flush_encrypted(
         &mut self,
         memory: &mut DmaMemory,
@@ -361,21 +362,22 @@ fn advance(queue: &mut VecDeque<Outgoing>, mut taken: usize, memory: &mut DmaMem
 pub enum Priority {
     /// New input has arrived.
     New,
-    /// Like `Backlog`, but for a link to another broker. A link has its own queue because the small write groups of all
-    /// clients wait behind its large transfers.
+    /// Like `Backlog`, but for a link to another broker. Links have their own queue because a large transfer on a link
+    /// holds up the small write groups of all clients.
     Link,
     /// Input or output was left over, or the connection must close.
     Backlog,
 }
 
-/// The connections by index. An index is reused with a new generation.
+/// A shard's connections, by index. When an index is reused, it gets a new generation.
 #[derive(Debug, Default)]
 pub struct Connections {
     entries: Vec<Entry>,
     free: Vec<u32>,
     /// One queue for each [`Priority`].
     ready: [VecDeque<Conn>; 3],
-    /// Has one extra reference for each closed connection whose last reply may still be in transit.
+    /// Counts the lingering connections. Each closed connection whose last reply may still be in transit holds one
+    /// reference.
     lingering: Rc<()>,
 }
 
@@ -401,8 +403,8 @@ impl Connections {
         }
     }
 
-    /// Returns the connection, or `None` if it has closed, because an effect may refer to a connection that has just
-    /// closed.
+    /// Returns the connection, or `None` if it has closed. That can happen because an effect may refer to a connection
+    /// that has just closed.
     pub fn get(&mut self, conn: Conn) -> Option<&mut Connection> {
         let entry = self.entries.get_mut(conn.index as usize)?;
         if entry.generation != conn.generation {
@@ -430,7 +432,7 @@ impl Connections {
         }
     }
 
-    /// Called when the socket has new input or, if `input` is `None`, space to send.
+    /// Called when the socket has new input. If `input` is `None`, the socket has space to send instead.
     pub fn on_ready(&mut self, conn: Conn, input: Option<Input>) {
         let Some(connection) = self.get(conn) else { return };
         if let Some(input) = input {
@@ -470,7 +472,7 @@ impl Connections {
         }
     }
 
-    /// Queues a connection for the event loop. One that is already queued keeps its position.
+    /// Queues a connection for the event loop. A connection that is already queued keeps its position.
     fn push_ready(&mut self, conn: Conn, priority: Priority) {
         if let Some(connection) = self.get(conn)
             && !std::mem::replace(&mut connection.is_ready, true)
@@ -479,7 +481,7 @@ impl Connections {
         }
     }
 
-    /// Takes the connection that has waited longest. It may have been removed meanwhile.
+    /// Takes the connection that has waited longest. The connection may have been removed since it was queued.
     pub fn take_ready(&mut self, priority: Priority) -> Option<Conn> {
         let conn = self.ready[priority as usize].pop_front()?;
         if let Some(connection) = self.get(conn) {
@@ -570,7 +572,8 @@ impl Connections {
         stalled.len() as u64
     }
 
-    /// Counts a connection as lingering until the result is dropped. Returns `None` above `LINGERING_MAX`.
+    /// Counts a connection as lingering until the result is dropped. Returns `None` if that would exceed
+    /// `LINGERING_MAX`.
     pub fn begin_lingering(&self) -> Option<Rc<()>> {
         (Rc::strong_count(&self.lingering) <= LINGERING_MAX).then(|| Rc::clone(&self.lingering))
     }

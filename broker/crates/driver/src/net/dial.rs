@@ -64,7 +64,8 @@ async fn connect(dial: Dial) -> io::Result<OwnedFd> {
     let stream = Socket::connect(dial.address, CONNECT_TIME_MAX).await?;
     let descriptor = stream.as_fd();
     SockRef::from(&descriptor).set_tcp_nodelay(true)?;
-    // After a network outage the kernel retransmits with growing delays, while a new connection works immediately.
+    // Make a stalled connection time out. After a network outage the kernel retransmits with growing delays, whereas a
+    // new connection works immediately.
     SockRef::from(&descriptor).set_tcp_user_timeout(Some(UNACKNOWLEDGED_TIME_MAX))?;
     descriptor.try_clone_to_owned()
 }

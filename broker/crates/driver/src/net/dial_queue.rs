@@ -47,7 +47,7 @@ impl DialQueue {
         self.task.wait(cx)
     }
 
-    /// Called when an attempt has ended, successful or not. Lets the next one start.
+    /// Called when a connection attempt has succeeded or failed. Lets the next attempt start.
     pub fn finish_attempt(&mut self) {
         self.in_flight -= 1;
         self.task.wake();

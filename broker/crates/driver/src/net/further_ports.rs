@@ -27,7 +27,7 @@ struct BoundPort {
     name: ListenerName,
     protocol: Protocol,
     address: SocketAddr,
-    /// One for each shard that accepts on this port, from `first_shard` on.
+    /// One socket for each shard that accepts on this port, starting with `first_shard`.
     sockets: Vec<Socket>,
     first_shard: usize,
 }

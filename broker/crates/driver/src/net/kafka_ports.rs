@@ -38,9 +38,9 @@ pub(crate) const CLAIM_FILE: &str = "kafka.port";
 /// The bound ports of a broker. They do not listen yet.
 #[derive(Debug)]
 pub struct KafkaPorts {
-    /// One per shard that listens.
+    /// One socket for each shard that listens.
     sockets: Vec<Socket>,
-    /// One per node.
+    /// One address for each Kafka node.
     addresses: Vec<SocketAddr>,
     endpoint: KafkaEndpoint,
     /// The file to write once the ports are listening. `None` unless this is the first time that the broker has its
@@ -140,7 +140,7 @@ fn bind_near(near: SocketAddr, shards: usize) -> Result<Bound, StartError> {
     })
 }
 
-/// The file is not fsynced, because a power loss frees the port too.
+/// Records the automatic port in a file. The file is not fsynced, because a power loss frees the port too.
 fn write_claim(path: &Path, port: u16) -> io::Result<()> {
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;

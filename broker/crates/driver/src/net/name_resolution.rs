@@ -20,7 +20,7 @@ use crate::process::periodic_thread::PeriodicThread;
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval used during startup and for `STARTING_TIME` after it.
 const STARTING_INTERVAL: Duration = Duration::from_secs(1);
-/// How long after startup name servers may still have missing or stale addresses for new containers.
+/// For this long after startup, name servers may still have missing or stale addresses for new containers.
 const STARTING_TIME: Duration = Duration::from_secs(60);
 /// While startup is waiting for a name, it logs a warning once per this many attempts.
 const ATTEMPTS_PER_WARNING: u64 = 30;
@@ -142,7 +142,8 @@ fn is_own(address: SocketAddr, listen: SocketAddr) -> bool {
     is_served && address.port() == listen.port()
 }
 
-/// Returns the address of one of this broker's own names, however long that takes. `key` is the setting with the name.
+/// Waits until one of this broker's own names resolves, however long that takes, and returns the address. `key` is the
+/// setting that contains the name.
 pub(super) fn await_address(key: &str, text: &str, bound: SocketAddr) -> SocketAddr {
     retry(key, STARTING_INTERVAL, || {
         address_of(text, bound).map_err(|why| format!("{text}: {why}"))
@@ -168,7 +169,7 @@ fn retry<T>(key: &str, pause: Duration, mut attempt: impl FnMut() -> Result<T, S
 fn address_of(text: &str, bound: SocketAddr) -> Result<SocketAddr, String> {
     let found: Vec<SocketAddr> =
         text.to_socket_addrs().map_err(|error| error.to_string())?.collect();
-    // A name may have IPv4 and IPv6 addresses. Prefers the family on which this broker listens.
+    // A name may have IPv4 and IPv6 addresses. Prefer the family on which this broker listens.
     let alike = found.iter().find(|address| address.is_ipv4() == bound.is_ipv4());
     let first = alike.or(found.first());
     first.copied().ok_or_else(|| "it has no address".to_owned())

@@ -1,7 +1,7 @@
 //! Derives connection limits from the process's open file limit. Clients must not use up the descriptors that the log
 //! needs: if no new segment can be created, all appends stop.
 
-/// The kernel's table for this many descriptors takes 1 MiB.
+/// The most descriptors for which the kernel's descriptor table is grown in advance. A table of this size takes 1 MiB.
 const RESERVED_DESCRIPTORS_MAX: u64 = 1 << 17;
 
 /// Raises the soft open file limit to the hard limit, which needs no privilege. Returns the resulting limit.
@@ -30,10 +30,11 @@ fn reserve_descriptors(open_files_max: u64) {
 /// The per-shard limits that depend on the process's open file limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ConnectionLimits {
-    /// The configured number, capped so that a quarter of the descriptors are left for everything else.
+    /// The most connections per shard. This is the configured number, capped so that a quarter of the descriptors are
+    /// left for everything else.
     pub connections: u32,
-    /// Connections that have not sent their preamble yet. All shards together may use an eighth of the descriptors for
-    /// them.
+    /// The most connections that may be waiting to send their preamble. All shards together may use an eighth of the
+    /// descriptors for such connections.
     pub preambles: usize,
     /// The descriptors left for the logs after all shards' connections.
     pub log_files: u64,

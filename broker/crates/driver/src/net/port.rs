@@ -13,9 +13,9 @@ use crate::StartError;
 /// How long binding is retried while the port is in use.
 const PORT_RETRY_TIME: Duration = Duration::from_secs(2);
 
-/// Keeps the kernel from choosing a broker's ports for other sockets, while that broker does not run.
+/// Keeps the kernel from assigning a broker's ports to other sockets while that broker is not running.
 ///
-/// The sockets are bound and never listen. So the broker can still bind its ports by number.
+/// The reserving sockets are bound but never listen, so the broker can still bind its ports by number.
 #[derive(Debug, Default)]
 pub struct ReservedPorts {
     /// One socket for each reserved address. A second reservation of an address replaces its socket.
@@ -37,7 +37,7 @@ impl ReservedPorts {
 }
 
 /// Binds the port, and retries for a while if it is in use. The kernel tears down a killed broker's io_uring rings only
-/// after its process has exited, and until then they hold its listening sockets.
+/// after its process has exited, and until then the rings keep the broker's listening sockets open.
 pub fn bind_with_retry(
     address: SocketAddr,
     shards: usize,
@@ -114,8 +114,8 @@ mod tests {
             reserved.push(ports.reserve(address).expect("beside the broker"));
         }
 
-        // The kernel chooses among about 7,000 ports, so if the reserved ones had been released, it would pick them
-        // about 30 times.
+        // The kernel chooses among about 7,000 ports. If the reserved ports had been released, this loop would get one
+        // of them about 30 times.
         for _ in 0..4_000 {
             let (_, chosen) = bind(any, 1).expect("a free port");
             assert!(!reserved.contains(&chosen), "{chosen}");

@@ -20,7 +20,7 @@ pub struct PendingPreambles {
 
 impl PendingPreambles {
     /// Returns the number assigned to a new connection. At a limit, evicts the oldest connection of the address that
-    /// has the most.
+    /// has the most pending connections.
     pub fn register(&mut self, address: IpAddr, per_address_max: u32, max: usize) -> u64 {
         let own = self.by_address.get_key_value(&address);
         let mut crowded = own.filter(|(_, tasks)| tasks.len() >= per_address_max as usize);

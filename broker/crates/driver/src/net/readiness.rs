@@ -17,7 +17,7 @@ const MAILBOX: u64 = TOKEN_MAX;
 /// The source of an event.
 pub enum Ready {
     Mailbox,
-    /// The connection has new input or, failing that, space to send.
+    /// The connection has new input or, if the `Input` is `None`, space to send.
     Connection(Conn, Option<Input>),
 }
 

@@ -63,7 +63,7 @@ impl Inner {
         }
     }
 
-    /// Returns false if the shard cannot take the connection.
+    /// Registers a connection and reports it to the shard. Returns false if the shard cannot take the connection.
     fn start_connection(&mut self, stream: Stream, event: impl FnOnce(Conn) -> Event) -> bool {
         if self.life() != Life::Ready {
             return false;
@@ -265,7 +265,7 @@ const LINGER_BYTES: usize = 1 << 20;
 async fn linger(socket: OwnedFd) {
     let half_closed = socket2::SockRef::from(&socket).shutdown(Shutdown::Write);
     let Ok(mut stream) = half_closed.and_then(|()| Socket::new(socket)) else { return };
-    // The socket's events must now wake this task.
+    // Remove the socket from the reactor's epoll instance, because its events must now wake this task instead.
     Reactor::current().forget(stream.as_fd());
     let mut scratch = [0; 4096];
     let mut received = 0;

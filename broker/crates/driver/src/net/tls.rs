@@ -21,18 +21,19 @@ const RECORD_BYTES_MAX: usize = RECORD_HEADER_BYTES + (16 << 10) + 2048;
 /// Size of the buffer for ciphertext that all connections of a shard share: four full records, with their overhead.
 pub const CIPHERTEXT_BYTES: usize = 65 << 10;
 
-/// Plaintext that is encrypted ahead of the socket.
+/// The most plaintext that is encrypted before the socket has accepted it.
 const SEND_AHEAD_BYTES: usize = 64 << 10;
 
 /// The limit, in bytes, on consecutive records without plaintext. A key update is 27 bytes. The limit keeps a peer from
 /// parking an unfinished handshake message in rustls.
 const EMPTY_BYTES_MAX: usize = 4 << 10;
 
-/// A connection earns one record without plaintext for each this many bytes of plaintext that it sends or receives.
-/// This limits key updates, because deriving the new keys costs the shard about as much as decrypting that many bytes.
+/// A connection earns one record without plaintext each time it has sent or received this many bytes of plaintext. This
+/// limits key updates, because deriving the new keys costs the shard about as much as decrypting that many bytes.
 const EMPTY_RECORD_PRICE: usize = 64 << 10;
 
-/// The credit of a new connection, and the most that one can save up: enough for 16 records without plaintext.
+/// The credit of a new connection, which is also the most that a connection can save up. It is enough for 16 records
+/// without plaintext.
 const CREDIT_BYTES_MAX: usize = 16 * EMPTY_RECORD_PRICE;
 
 /// The most records processed per read. Tiny records would never fill the target, and would keep other connections
@@ -43,7 +44,8 @@ const RECORDS_PER_READ_MAX: usize = 128;
 #[derive(Debug)]
 pub struct Tls {
     session: Session,
-    /// Ciphertext that rustls has not seen. Starts at a record, and has no capacity when it is empty.
+    /// Ciphertext that rustls has not seen yet. The buffer starts at a record boundary, and holds no allocation when it
+    /// is empty.
     unread: Vec<u8>,
     /// Calls to [`Self::count_stall`] since the last complete record or other progress.
     stalls: u32,
@@ -51,7 +53,8 @@ pub struct Tls {
     plaintext_bytes: usize,
     /// Size of the records since the last one with plaintext.
     empty_bytes: usize,
-    /// Plaintext bytes not yet spent on records without plaintext. See [`EMPTY_RECORD_PRICE`].
+    /// The connection's credit: the plaintext bytes that it has transferred and not yet spent on records without
+    /// plaintext. See [`EMPTY_RECORD_PRICE`].
     credit_bytes: usize,
     /// The peer has sent `close_notify`.
     has_peer_closed: bool,
@@ -185,7 +188,7 @@ impl Tls {
         self.credit_bytes = (self.credit_bytes + plaintext_bytes).min(CREDIT_BYTES_MAX);
     }
 
-    /// Fails if the peer has sent more records without plaintext than an honest one needs.
+    /// Fails if the peer has sent more records without plaintext than an honest peer needs.
     fn charge_empty_record(&mut self, record_bytes: usize) -> io::Result<()> {
         self.empty_bytes += record_bytes;
         if self.empty_bytes > EMPTY_BYTES_MAX || self.credit_bytes < EMPTY_RECORD_PRICE {
@@ -280,8 +283,8 @@ pub fn send_records(session: &mut Session, writer: &mut SocketWriter<'_>) -> io:
     Ok(())
 }
 
-/// Shrinks the rustls receive buffer back to 4 KiB. It grows for a long record, and shrinks only when the next read
-/// begins.
+/// Shrinks the rustls receive buffer back to 4 KiB. The buffer grows for a long record, and shrinks only when the next
+/// read begins.
 fn shrink_buffer(session: &mut Session) {
     struct NoInput;
 
@@ -306,7 +309,7 @@ impl<'a> SocketWriter<'a> {
         Self { socket: SockRef::from(socket), calls: 0, has_written: false }
     }
 
-    /// System calls so far.
+    /// The number of system calls made so far.
     pub fn calls(&self) -> u64 {
         self.calls
     }

@@ -16,9 +16,9 @@ pub use corelog_shard::audit::{Actor, AuditEvent, AuditResult, ChangeDescription
 /// The time within which repeats are merged.
 pub const WINDOW: Duration = Duration::from_secs(10);
 
-/// How many distinct events per window are logged with their details. Further events are merged by client and result
-/// into at most as many lines again, and the rest are dropped. This keeps a client without any permissions from filling
-/// a disk by inventing names.
+/// How many distinct events per window are logged with their details. Further events are merged by client and result,
+/// which may produce the same number of lines again. Events beyond that are dropped. This keeps a client without any
+/// permissions from filling a disk by inventing names.
 const REJECTIONS_MAX: usize = 256;
 const OTHERS_MAX: usize = 4_096;
 
@@ -95,7 +95,7 @@ impl AuditLog {
         std::iter::from_fn(|| lines.pop()).collect()
     }
 
-    /// Begins a new window. Returns a line for each event that was repeated in the old one, oldest first.
+    /// Begins a new window. Returns a line for each event that was repeated in the previous window, oldest first.
     pub fn end_window(&self) -> Vec<AuditLine> {
         let Window { rejections, others } = std::mem::take(&mut self.lock().window);
         let repeated =
@@ -182,7 +182,8 @@ fn rank(line: &AuditLine) -> usize {
 }
 
 impl LineQueue {
-    /// Adds a line. Returns the number of events dropped for lack of space, which may include this line's.
+    /// Adds a line. Returns the number of events dropped for lack of space, which may include the events of the new
+    /// line.
     #[must_use]
     pub fn push(&mut self, line: AuditLine) -> u64 {
         self.bytes += line.event.bytes();
@@ -251,7 +252,7 @@ mod tests {
         assert_eq!(lines.iter().map(|line| line.count).sum::<u64>(), 5_001);
     }
 
-    /// The writer takes nothing during a million denials.
+    /// The writer takes no lines while a million denials are recorded.
     #[test]
     fn lines_and_counts_add_up_after_a_million_denials_and_no_change_is_lost() {
         let log = AuditLog::default();

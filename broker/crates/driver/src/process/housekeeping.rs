@@ -14,7 +14,7 @@ pub struct HousekeepingPin {
 }
 
 impl HousekeepingPin {
-    /// Returns `None` for an empty list.
+    /// Pins the calling thread to `cores`. Returns `None` if the list is empty.
     ///
     /// # Errors
     /// If the process may not use one of the cores.

@@ -25,7 +25,7 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the health checks report dropped lines.
 const LOSS_REPORT: Duration = Duration::from_secs(60);
 
-/// There is one stderr, however many brokers the process runs.
+/// The queue is global because a process has only one stderr, however many brokers it runs.
 static STDERR: OnceLock<LogQueue> = OnceLock::new();
 
 /// Starts the thread that writes to stderr, and routes panic messages through it. Returns the writer for the `tracing`
@@ -84,8 +84,8 @@ pub fn dropped_lines() -> u64 {
     STDERR.get().map_or(0, |queue| queue.counts.dropped_lines.load(Ordering::Relaxed))
 }
 
-/// Keeps the writer thread off the shards' cores. This is a separate call because the thread starts before those are
-/// known.
+/// Keeps the writer thread off the shards' cores. This is a separate call because the thread starts before the cores
+/// are known.
 pub(crate) fn pin_to(cores: &[usize]) {
     if let Some(queue) = STDERR.get().filter(|_| !cores.is_empty()) {
         _ = queue.messages.send(Message::Pin(cores.to_vec()));
@@ -112,7 +112,7 @@ impl LogLosses {
 /// The sending side. Each `write` takes one whole line, which is how the `tracing` subscriber delivers them.
 #[derive(Debug)]
 pub struct LogQueue {
-    /// The channel is unbounded, so a send never waits. `counts` bounds it.
+    /// The channel is unbounded, so a send never waits. The queue's size is limited through `counts` instead.
     messages: Sender<Message>,
     counts: Arc<Counts>,
     bytes_max: usize,
@@ -126,7 +126,7 @@ struct Counts {
 
 enum Message {
     Write(Box<[u8]>),
-    /// Acknowledged once all earlier lines are written.
+    /// A flush request, which is acknowledged once all earlier lines are written.
     Flush(Sender<()>),
     Pin(Vec<usize>),
 }

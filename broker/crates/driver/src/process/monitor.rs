@@ -50,7 +50,7 @@ pub struct Results {
     pub health: HealthReply,
     pub view: Arc<View>,
     pub shards: Vec<ShardHandle>,
-    /// `None` if the broker is not secured.
+    /// The keys and certificates. `None` if the broker is not secured.
     pub keyring: Option<Arc<Keyring>>,
     /// The busy percentage of each reachable broker's shards, per evaluation, oldest first.
     pub recent_busy: VecDeque<BTreeMap<BrokerId, Vec<u8>>>,
@@ -130,9 +130,9 @@ impl Monitor {
         }
     }
 
-    /// Asks shard 0 for the metadata. Unlike [`Results::view`], it has every change that this broker has confirmed.
-    /// There is no result until the broker has caught up, because older metadata may contain users that have since been
-    /// deleted.
+    /// Asks shard 0 for the metadata. Unlike [`Results::view`], the result includes every change that this broker has
+    /// confirmed. There is no result until the broker has caught up, because older metadata may contain users that have
+    /// since been deleted.
     pub fn current_view(&self) -> Result<Arc<View>, NoResult> {
         let first = self.results()?.shards.first().cloned();
         ask_shards(first.as_slice(), Command::View)?.pop().flatten().ok_or(NoResult::Recovering)
@@ -152,8 +152,8 @@ impl Monitor {
         self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `None` if a shard does not respond. No report is sent in that case, so the other brokers see this one as
-    /// unreachable.
+    /// Runs one evaluation. Returns `None` if a shard does not respond. No report is sent in that case, so the other
+    /// brokers see this broker as unreachable.
     fn run_round(&self, shards: &[ShardHandle], depth: Depth) -> Option<Membership> {
         let mut observations = ask_shards(shards, |reply| Command::Observe(depth, reply)).ok()?;
         let facts = observations.first_mut()?.cluster.take()?;
@@ -181,7 +181,7 @@ impl Monitor {
         let topic_loads = Some(results.reporter.topic_loads());
         let health = HealthReply { topic_loads, ..results.evaluator.reply() };
         results.evaluated_at = Some(Instant::now());
-        // Sent even if unchanged, because a shard refuses to respond with a stale result.
+        // Send the result even if it is unchanged, because a shard refuses to respond with a stale result.
         for shard in shards {
             shard.send(Command::HealthEvaluated(Box::new(health.clone())));
             shard.send(Command::DiskQuotasMeasured(Arc::clone(results.evaluator.disk_quotas())));

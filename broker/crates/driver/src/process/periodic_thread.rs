@@ -6,10 +6,11 @@ use std::sync::mpsc::{
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Dropping this stops the thread after its current run, without waiting for it.
+/// A handle to the thread. Dropping the handle stops the thread after its current run, without waiting for the thread
+/// to exit.
 #[derive(Debug)]
 pub struct PeriodicThread {
-    /// Never used to send. The thread exits when this is dropped.
+    /// Nothing is ever sent on this channel. The thread exits when the sender is dropped.
     stop: Sender<()>,
     thread: JoinHandle<()>,
 }
@@ -38,7 +39,7 @@ impl PeriodicThread {
     }
 }
 
-/// Waits for the thread to exit. Returns false if it has not by `deadline`.
+/// Waits for the thread to exit. Returns false if it has not exited by `deadline`.
 pub fn wait_finished(thread: &JoinHandle<()>, deadline: Instant) -> bool {
     while !thread.is_finished() && Instant::now() < deadline {
         std::thread::sleep(Duration::from_millis(1));

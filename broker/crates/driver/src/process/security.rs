@@ -50,7 +50,8 @@ pub fn open_keyring(config: &Config) -> Result<Option<Arc<Keyring>>, StartError>
     Ok(Some(Arc::new(Keyring::open(settings, SystemTime::now())?)))
 }
 
-/// The hosts under which Kafka clients and browsers may reach this broker. They verify the host that they connected to.
+/// The hosts under which Kafka clients and browsers may reach this broker. These clients check the broker's certificate
+/// against the host that they connected to.
 fn certified_hosts(config: &Config) -> Vec<String> {
     let named = config.cluster.named_brokers().unwrap_or_default();
     let own = named.iter().find(|broker| broker.number == config.cluster.broker);
@@ -85,8 +86,8 @@ pub(crate) fn shard_settings(config: &Config, keyring: &Keyring) -> SecurityConf
     }
 }
 
-/// Starts the threads that keep the keyring current. A slow identity provider must not delay the renewal of certificates,
-/// so it gets a thread of its own.
+/// Starts the threads that keep the keyring current. A slow identity provider must not delay the renewal of
+/// certificates, so fetching the provider's keys gets a separate thread.
 pub(crate) fn start_threads(keyring: &Arc<Keyring>) -> io::Result<Vec<PeriodicThread>> {
     let reloaded = Arc::clone(keyring);
     let reload = move || {

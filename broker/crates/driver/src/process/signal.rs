@@ -11,7 +11,7 @@ use std::thread;
 
 const RELOAD: &str = "SIGHUP";
 
-/// The signals, blocked in this thread and in the threads that it starts.
+/// A guard that shows that the signals are blocked, both in this thread and in the threads that it starts.
 #[derive(Debug)]
 pub struct StopSignal(());
 

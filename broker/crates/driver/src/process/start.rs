@@ -52,7 +52,7 @@ pub struct Prepared {
     pub(crate) resources: Resources,
     pub(crate) identity: Identity,
     pub(crate) directories: Directories,
-    /// Left by `corelogd recover` for the next startup.
+    /// The metadata that `corelogd recover` left for the next startup, if any.
     pub(crate) recovered_metadata: Option<State>,
     pub(crate) addresses: BrokerAddresses,
     pub(crate) connection_limits: ConnectionLimits,
@@ -64,20 +64,20 @@ pub struct Prepared {
 pub struct Resources {
     pub sizing: Sizing,
     pub io: ChosenIo,
-    /// Absolute paths.
+    /// The absolute paths of the data directories.
     pub directories: Vec<PathBuf>,
     pub locks: Vec<File>,
-    /// One per ordinary shard, bound and not yet listening.
+    /// One listening socket for each ordinary shard. The sockets are bound but not listening yet.
     pub listeners: Vec<Socket>,
     pub address: SocketAddr,
-    /// `None` if the Kafka listener is disabled.
+    /// The ports for Kafka clients. `None` if the Kafka listener is disabled.
     pub kafka: Option<KafkaPorts>,
     pub further: FurtherPorts,
 }
 
 impl Prepared {
-    /// The cores for all threads other than shards. By default these threads only avoid the pools' cores. If empty,
-    /// they are not moved.
+    /// The cores for all threads other than shards. By default these threads only avoid the pools' cores. If the list
+    /// is empty, the threads are not moved.
     pub fn housekeeping_cores(&self, config: &Config) -> Vec<usize> {
         let sizing = &self.resources.sizing;
         let named = &config.runtime.housekeeping_cores;
@@ -92,7 +92,7 @@ impl Prepared {
             .collect()
     }
 
-    /// Address for clients: the configured one, with the port that the kernel chose.
+    /// The address for clients. This is the configured address, with the port that the kernel chose.
     pub fn address(&self) -> SocketAddr {
         self.resources.address
     }
@@ -145,7 +145,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
         directories::establish(&resources.directories, expected, random_u128)?;
     let recovered_metadata = recover::read_metadata(directories.path(identity.metadata_directory))?;
 
-    // Warn only after the checks above, so that if one of them fails, its error is the only line.
+    // Warn only after the checks above, so that if one of them fails, its error is the only line in the log.
     for finding in warnings {
         tracing::warn!("{}", finding.sentence);
     }
@@ -168,7 +168,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     })
 }
 
-/// Also returns the warnings about the host.
+/// Acquires the broker's resources on this host. Also returns any warnings about the host.
 fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
     let directories =
         config.data.iter().map(|path| make_directory(path)).collect::<Result<Vec<_>, _>>()?;

@@ -62,7 +62,7 @@ pub fn start(beats: Vec<Arc<AtomicU64>>, patience: Duration) -> std::io::Result<
     PeriodicThread::start("corelog-watchdog", TICK, move || {
         let now = Instant::now();
         if let Some(pause) = watch.pause_until(now) {
-            // Log from a separate thread, for the same reason as below.
+            // Log from a separate thread, so that a blocked logger cannot block the watchdog.
             let _ = std::thread::Builder::new().spawn(move || {
                 tracing::warn!(
                     seconds = pause.as_secs(),

@@ -13,8 +13,8 @@ pub trait Field: Sized {
     fn write(&self, writer: &mut Writer);
 }
 
-/// A field whose `Option` is also a field. The default methods implement the encoding for structs, which are preceded
-/// by a marker byte.
+/// A field type that can be null, so that its `Option` is also a field. The default methods implement the encoding for
+/// nullable structs, which are preceded by a marker byte.
 pub trait Nullable: Field + Default {
     fn read_nullable(reader: &mut Reader<'_>) -> Result<Option<Self>, DecodeError> {
         let is_present = reader.read::<i8>()? >= 0;

@@ -148,7 +148,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads the tagged fields that end a struct. `read_field` receives each tag with a reader for that field, and may
-    /// ignore it.
+    /// ignore the field.
     pub fn tagged_fields(
         &mut self,
         mut read_field: impl FnMut(u32, &mut Reader<'a>) -> Result<(), DecodeError>,

@@ -154,7 +154,8 @@ pub fn decode_response<R: Api>(
     Ok((correlation, reader.read()?))
 }
 
-/// A client reads the response to ApiVersions before it knows the broker's versions, so that header never changes.
+/// Returns the version of a response header. The header of the ApiVersions response never changes, because a client
+/// reads that response before it knows the broker's versions.
 fn response_header_version<R: Api>(version: i16) -> Version {
     if R::KEY == ApiVersionsRequest::KEY { NOT_FLEXIBLE } else { R::version(version) }
 }

@@ -1,4 +1,5 @@
-//! Messages of share groups (KIP-932). Structs that Kafka declares once for each message are declared only once here.
+//! Messages of share groups (KIP-932). Where Kafka declares the same struct separately for each message, it is declared
+//! only once here.
 
 use super::{
     ConsumerGroupDescribeResponseAssignment, ConsumerGroupHeartbeatResponse,

@@ -35,14 +35,15 @@ use crate::{KafkaError, Surroundings, ids};
 
 /// A Kafka batch begins with the base offset, length, leader epoch and magic byte. The log writes these fields itself.
 const PREFIX_BYTES: usize = 17;
-/// The length in the prefix counts the bytes that follow it.
+/// The position just after the length field in a batch's prefix. The length counts the bytes that follow this position.
 const LENGTH_END: usize = 12;
 /// The first version that may carry batches compressed with zstd.
 const ZSTD_FROM: i16 = 7;
 /// The first version in which a batch implicitly adds its partition to the transaction (KIP-890).
 const JOINS_FROM: i16 = 12;
 
-/// Every client retries on this error and assumes that the batch was not stored.
+/// The rejection for a batch that follows a rejected batch of the same producer. Every client retries on this error and
+/// assumes that the batch was not stored.
 const BEHIND_REFUSED_BATCH: BatchRefusal = BatchRefusal {
     error: KafkaError::NOT_ENOUGH_REPLICAS,
     message: "an earlier batch of this producer was refused: send both again; nothing was appended",
@@ -51,7 +52,7 @@ const BEHIND_REFUSED_BATCH: BatchRefusal = BatchRefusal {
 
 #[derive(Debug, Default)]
 pub struct Produces {
-    /// Oldest first. The last one may still be arriving.
+    /// The requests that have no response yet, oldest first. The last one may still be arriving.
     open: VecDeque<OpenProduce>,
     /// Number of the oldest open request. It wraps around.
     first_number: u32,
@@ -60,9 +61,9 @@ pub struct Produces {
     /// Number of batches that have started to arrive and have no result yet.
     open_batch_count: usize,
     open_batch_bytes: usize,
-    /// Sum over `open`.
+    /// The total heap bytes of the requests in `open`.
     held_bytes: usize,
-    /// Set from [`ProduceStep::Denied`] until [`Produces::take_denial`].
+    /// The authorization failure behind a [`ProduceStep::Denied`], kept until [`Produces::take_denial`] is called.
     denial: Option<Box<Denial>>,
 }
 
@@ -73,8 +74,8 @@ struct Arriving {
     topic: Result<Arc<Topic>, KafkaError>,
     /// The most recently started partition.
     partition: NamedPartition,
-    /// The error for that partition's batch, if it has already been rejected. Only its header is then read, to identify
-    /// the producer.
+    /// The error for the current partition's batch, if the batch has already been rejected. In that case only the batch
+    /// header is read, to identify the producer.
     refused_with: Option<KafkaError>,
 }
 
@@ -82,7 +83,7 @@ struct CurrentBatch {
     /// The request number in the high half, and the batch's number within that request in the low half.
     number: u64,
     partition: PartitionId,
-    /// `None` if the header is invalid.
+    /// The batch header, or `None` if it is invalid.
     header: Option<BatchHeader>,
     follows_unconfirmed: bool,
 }
@@ -96,7 +97,8 @@ pub enum ProduceStep {
     Denied(usize),
     /// The next part is incomplete, and needs a buffer of this size.
     Need(usize),
-    /// The caller dispatches the batch, and then calls [`Produces::pass_batch`]. Until then, each read returns it again.
+    /// A batch has arrived. The caller dispatches it, and then calls [`Produces::pass_batch`]. Until then, each read
+    /// returns the same batch again.
     Batch(BatchToAppend),
 }
 
@@ -162,7 +164,8 @@ impl Produces {
     /// Reads the next part of the incoming request from the start of `bytes`.
     ///
     /// # Errors
-    /// The request is malformed. Its earlier batches may have been stored, as with any broken connection.
+    /// If the request is malformed. Its earlier batches may already have been stored, as can happen with any broken
+    /// connection.
     pub fn read(
         &mut self,
         bytes: &[u8],
@@ -401,7 +404,7 @@ impl Produces {
     }
 }
 
-/// `start` holds the first bytes of a batch, including its prefix.
+/// Decodes a batch header. `start` holds the first bytes of the batch, including its prefix.
 fn header_of(start: &[u8]) -> Option<BatchHeader> {
     BatchHeader::decode(start.get(PREFIX_BYTES..)?).ok()
 }

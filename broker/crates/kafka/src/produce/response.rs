@@ -22,7 +22,8 @@ const TIMEOUT_MS_MIN: i32 = 1_000;
 /// The first version whose clients know `KAFKA_STORAGE_ERROR`.
 const STORAGE_ERROR_FROM: i16 = 4;
 
-/// Estimated heap bytes, including the lists' spare capacity.
+/// Estimated heap bytes of a request and, in the following constants, of its parts. The estimates include the lists'
+/// spare capacity.
 const REQUEST_BYTES: usize = 512;
 const TOPIC_BYTES: usize = 2 * size_of::<ProduceResponseTopic>() + PARTITION_BYTES;
 const PARTITION_BYTES: usize = 2 * (size_of::<ProduceResponsePartition>() + size_of::<Part>());
@@ -34,7 +35,7 @@ pub(super) struct OpenProduce {
     version: i16,
     correlation: i32,
     listener: ListenerName,
-    /// `None` if the request has an invalid acks value.
+    /// The durability that the request asks for. `None` if its acks value is invalid.
     durability: Option<Durability>,
     timeout_ms: u32,
     response: ProduceResponse,
@@ -62,7 +63,7 @@ impl OpenProduce {
         let durability = match acks {
             0 => Some(Durability::None),
             // `acks=1` waits for the leader's disk. In Kafka the acknowledged batch is in the page cache, which
-            // survives a process crash, but here it would only be in process memory, which does not.
+            // survives a process crash. Here the batch would only be in process memory, so a crash would lose it.
             1 => Some(Durability::LeaderDurable),
             -1 => Some(Durability::QuorumDurable),
             _ => None,
@@ -89,7 +90,7 @@ impl OpenProduce {
         self.durability
     }
 
-    /// 0 means no limit.
+    /// The request's timeout, where 0 means no limit.
     pub fn timeout_ms(&self) -> u32 {
         self.timeout_ms
     }
@@ -251,7 +252,7 @@ pub enum Finished {
 pub(super) struct BatchRefusal {
     pub error: KafkaError,
     pub message: &'static str,
-    /// Indexes of the records that are at fault. Empty if the whole batch is.
+    /// Indexes of the records that are at fault. Empty if the batch as a whole is at fault.
     pub records: Vec<u32>,
 }
 
@@ -294,8 +295,8 @@ impl From<Refusal> for BatchRefusal {
             ErrorCode::LimitReached => KafkaError::POLICY_VIOLATION,
             ErrorCode::CorruptBatch => KafkaError::CORRUPT_MESSAGE,
             ErrorCode::BatchTooLarge => KafkaError::MESSAGE_TOO_LARGE,
-            // Never `DUPLICATE_SEQUENCE_NUMBER`: Java reports it as a success, and an old sequence may never have been
-            // stored.
+            // Never return `DUPLICATE_SEQUENCE_NUMBER`, because the Java client reports it as a success, and a batch
+            // with an old sequence number may never have been stored.
             ErrorCode::OutOfOrder
             | ErrorCode::UnknownProducer
             | ErrorCode::DuplicateMismatch

@@ -51,7 +51,7 @@ pub(super) enum Item {
     },
     /// The end of a partition or topic.
     Nothing,
-    /// Like Kafka, the broker ignores any bytes after the last field.
+    /// The end of the request. Like Kafka, the broker ignores any bytes after the last field.
     End {
         trailing_bytes: usize,
     },
@@ -71,7 +71,7 @@ pub(super) enum Parsed {
 }
 
 impl Stream {
-    /// Starts after the request's length prefix.
+    /// Creates a stream that starts after the request's length prefix.
     pub fn new(request_bytes: usize) -> Self {
         Self {
             version: ProduceRequest::version(0),
@@ -82,7 +82,8 @@ impl Stream {
         }
     }
 
-    /// The length of the records that come next, if any do. The caller consumes them with [`Self::pass_records`].
+    /// The length of the next item if it is a partition's records, and `None` otherwise. The caller consumes the
+    /// records with [`Self::pass_records`].
     pub fn records_len(&self) -> Option<usize> {
         match self.next {
             Next::Records { len } => Some(len),
@@ -167,7 +168,7 @@ impl Stream {
     fn read_head<'b>(&mut self, bytes: &'b [u8]) -> Result<(Item, &'b [u8]), DecodeError> {
         let (header, mut reader) = RequestHeader::read(bytes, ITEM_BYTES_MAX)?;
         header.begin_body::<ProduceRequest>(&mut reader)?;
-        // Not needed, because the transactional id can be looked up from a transactional batch's producer id.
+        // Skip the transactional id, because it can be looked up from a transactional batch's producer id.
         let _transactional_id: Option<String> = reader.read()?;
         let (acks, timeout_ms) = (reader.read()?, reader.read()?);
         self.version = ProduceRequest::version(header.version);

@@ -27,7 +27,8 @@ use crate::KafkaError;
 /// Estimated heap bytes per entry.
 const ENTRY_BYTES: usize = 80;
 
-/// A partition as the client names it. The shard may not know it yet: a new topic reaches some views later than others.
+/// A partition as the client names it. The shard may not know the partition yet, because a new topic appears in some
+/// shards' metadata views later than in others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct NamedPartition {
     /// Checksum of the topic's name or id.
@@ -123,7 +124,7 @@ impl Unconfirmed {
         }
     }
 
-    /// Whether the producer will fill a sequence gap before this batch by retrying an earlier one.
+    /// Whether the producer will fill a sequence gap before this batch by retrying an earlier batch.
     pub fn awaits_retry(&self, batch: Sequenced) -> bool {
         batch.follows_unconfirmed && self.0.get(&batch.key).is_some_and(|run| !run.has_given_up)
     }
@@ -137,7 +138,8 @@ impl Unconfirmed {
         run.has_given_up = !is_retriable(error);
 
         // If no retry can ever store the run's first batch, end the run, so that later batches do not wait for it. An
-        // oversized batch counts only if it has a single record, because a producer may split a larger one and retry.
+        // oversized batch counts only if it has a single record, because a producer may split a batch with several
+        // records and retry.
         let is_final = matches!(error, KafkaError::INVALID_RECORD | KafkaError::INVALID_TIMESTAMP)
             || error == KafkaError::MESSAGE_TOO_LARGE && batch.has_one_record;
         if is_final && run.first == batch.position {

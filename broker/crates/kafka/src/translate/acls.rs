@@ -171,7 +171,7 @@ async fn make_edits(broker: &Broker, edits: &[AccessEdit]) -> Vec<Result<(), Fai
         |edits: &[AccessEdit]| Ok(AdminRequest::call(AccessChange { edits: edits.to_vec() }));
     let mut results = Vec::new();
     for (chunk, result) in chunks().zip(make_changes(broker, chunks().map(change)).await) {
-        // One ACL rule that can never match must not fail the other rules in the same change.
+        // One ACL rule that can never match must not cause the rejection of the other rules in the same change.
         if chunk.len() > 1 && error_of(result.clone()).0 == KafkaError::INVALID_CONFIG {
             let singly = make_changes(broker, chunk.chunks(1).map(change)).await;
             results.extend(singly.into_iter().map(|result| result.map(drop)));

@@ -55,7 +55,7 @@ pub(super) async fn incremental_alter_configs(
     response
 }
 
-/// The older request replaces all configs of a resource.
+/// Handles the older AlterConfigs request, which replaces all configs of a resource.
 pub(super) async fn alter_configs(
     broker: &Broker,
     request: AlterConfigsRequest,
@@ -198,7 +198,8 @@ fn topic_alteration(
     Ok(TopicAlter { name: name.into(), changes, configs, timeout_ms: 0 })
 }
 
-/// Validates a topic config change. `dispatch` does so too, but Kafka reports this error first.
+/// Validates a topic config change. `dispatch` validates it too, but the check is needed here because Kafka reports
+/// this error before others.
 pub(super) fn check_config(name: &str, action: ConfigAction, value: &str) -> Result<(), Failure> {
     ConfigEdit::new(name, action, value).map_err(|error| invalid_config(name, error))?;
     if !is_known_to_kafka(name) {
@@ -213,8 +214,8 @@ fn is_known_to_kafka(topic_config: &str) -> bool {
         .is_some_and(|key| key.is_of_kafka() || key == ConfigKey::POOL)
 }
 
-/// Converts config changes into edits for a group. Some configs are fixed for all groups, and setting one of those is
-/// accepted only if the value stays the same.
+/// Converts config changes into edits for a group. Some configs have a fixed value for all groups, and setting such a
+/// config is accepted only if the value stays the same.
 fn group_edits(
     broker: &Broker,
     changes: &[ConfigChange],

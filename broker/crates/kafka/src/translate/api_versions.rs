@@ -33,7 +33,7 @@ pub(super) async fn api_versions(
     let family = ClientFamily::of(&request.client_software_name, &request.client_software_version);
     broker.set_client_family(family);
 
-    // Like Kafka, advertise Produce from version 0. Otherwise older librdkafka would not compress.
+    // Like Kafka, advertise Produce from version 0. Otherwise older librdkafka would not compress its batches.
     let mut api_keys = vec![announce(ProduceRequest::KEY, &(0..=*ProduceRequest::VERSIONS.end()))];
     api_keys.extend(super::TRANSLATIONS.iter().map(|api| announce(api.key, &api.versions)));
     if broker.identity().has_logins {
@@ -64,7 +64,8 @@ pub(super) async fn api_versions(
     }
 }
 
-/// The response to an ApiVersions request whose version is too new. Every client can read version 0, and then retries.
+/// The response to an ApiVersions request whose version is too new. The response uses version 0, which every client can
+/// read, and the client then retries.
 pub(super) fn unsupported_version(correlation: i32) -> Encoded {
     let response = ApiVersionsResponse {
         error_code: KafkaError::UNSUPPORTED_VERSION,
@@ -82,7 +83,7 @@ fn announce(api_key: i16, versions: &RangeInclusive<i16>) -> ApiVersionsResponse
     }
 }
 
-/// A client may say which cluster and node it expects at this address (KIP-1242).
+/// Checks the cluster and node that the client expects at this address, if the client names them (KIP-1242).
 fn check_destination(broker: &Broker, request: &ApiVersionsRequest) -> Result<(), KafkaError> {
     let (identity, view) = (broker.identity(), broker.view());
     let Some(cluster) = &request.cluster_id else {

@@ -142,7 +142,7 @@ invalid_assignment(format!(
     }
 }
 
-/// Whether the lane has a replica on each of these brokers, and has at least as many replicas as the list has entries.
+/// Whether the lane has a replica on each of these brokers, and has at least as many replicas as `brokers` has entries.
 pub(super) fn has_brokers(lane: &LaneRecord, brokers: &[BrokerId]) -> bool {
     brokers.len() <= lane.replicas.len()
         && brokers.iter().all(|broker| lane.replica(*broker).is_some())

@@ -14,7 +14,7 @@ use corelog_protocol::message::AdminAnswer;
 use super::leaders::{call_with_retries, is_safe_to_repeat};
 use crate::{Broker, KafkaError};
 
-/// Number of changes made together. They share one metadata fsync.
+/// The number of changes that are submitted together, so that they share one metadata fsync.
 pub(super) const CHANGES_AT_ONCE: usize = 32;
 
 /// The error of one topic or resource.
@@ -33,7 +33,7 @@ impl Failure {
         Self::new(KafkaError::INVALID_REQUEST, message)
     }
 
-    /// Names the invalid config, in the same format as the broker's own errors.
+    /// Creates a failure that names the invalid config, in the same format as the broker's own errors.
     pub fn of_config(code: KafkaError, name: &str, reason: &str) -> Self {
         Self::new(code, format!("config {:?}: {reason}", ShortName::from(name)))
     }

@@ -27,7 +27,7 @@ const JOIN_RESERVES_ID_FROM: i16 = 4;
 const JOIN_SKIPS_ASSIGNMENT_FROM: i16 = 9;
 /// First version of LeaveGroup with a list of members.
 const LEAVE_HAS_LIST_FROM: i16 = 3;
-/// A member id ends with a dash and a UUID.
+/// The length of a member id's suffix, which is a dash and a UUID.
 const ID_SUFFIX_BYTES: usize = 37;
 
 pub(super) async fn join_group(broker: &Broker, request: JoinGroupRequest) -> JoinGroupResponse {
@@ -51,7 +51,7 @@ pub(super) async fn join_group(broker: &Broker, request: JoinGroupRequest) -> Jo
         client_id: shortened(broker.client_id(), GROUP_NAME_BYTES_MAX).into(),
         client_host: broker.client_host(),
         session_timeout_ms,
-        // Version 0 has one timeout for both purposes.
+        // Version 0 has no rebalance timeout, and uses the session timeout for both purposes.
         rebalance_timeout_ms: request.rebalance_timeout_ms.try_into().unwrap_or(session_timeout_ms),
         protocols: protocols.collect(),
     };
@@ -96,7 +96,7 @@ fn joined_response(broker: &Broker, member_id: String, joined: Joined) -> JoinGr
     response
 }
 
-/// Tools display member ids, so as in Kafka, an id starts with the client's name.
+/// Generates a random member id. As in Kafka, the id starts with the client's name, because tools display member ids.
 fn draw_id(broker: &Broker, client: &str) -> String {
     let client = shortened(client, GROUP_NAME_BYTES_MAX - ID_SUFFIX_BYTES);
     let mut uuid = format!("{:016x}{:016x}", broker.random(), broker.random());

@@ -25,7 +25,7 @@ use crate::{Broker, KafkaError, ids};
 
 /// The first version of the heartbeat in which the client must choose its member id.
 const CLIENT_CHOOSES_ID_FROM: i16 = 1;
-/// The type of a member that speaks the consumer protocol. Native members are shown as such too.
+/// The member type for the KIP-848 consumer protocol. Native members are reported with this type too.
 const MEMBER_TYPE_CONSUMER: i8 = 1;
 
 const INVALID_NAME: GroupFailure =
@@ -131,7 +131,7 @@ fn find_assignor(name: &str) -> Result<Assignor, GroupFailure> {
     ))
 }
 
-/// Omits partition numbers that cannot exist in this cluster.
+/// Converts a request's partition numbers, omitting those that cannot exist in this cluster.
 fn partition_numbers(
     broker: &Broker,
     topics: &[ConsumerGroupHeartbeatRequestTopicPartitions],

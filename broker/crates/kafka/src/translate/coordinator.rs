@@ -32,7 +32,8 @@ const BATCHED_FROM: i16 = 4;
 /// Upper estimate of the heap bytes of the response for one key, assuming the longest host name.
 const ANSWER_BYTES: usize = 512;
 
-/// The first FindCoordinator of a cluster waits up to 2 s for the internal topic. Some clients give up after a few errors.
+/// The number of polls for which a cluster's first FindCoordinator waits for the internal topic, 2 s in total. It waits
+/// instead of failing because some clients give up after a few errors.
 const CREATION_POLLS_MAX: u32 = 100;
 const CREATION_POLL_INTERVAL: Nanos = Nanos::from_millis(20);
 

@@ -24,7 +24,7 @@ struct Deletion {
     /// Index of the topic in the response, and of the partition within that topic.
     position: (usize, usize),
     partition: PartitionId,
-    /// `None` means the high watermark.
+    /// The offset before which records are deleted. `None` means the high watermark.
     before: Option<Offset>,
 }
 
@@ -51,7 +51,8 @@ pub(super) async fn delete_records(
             .map(|bounds| (deletion.before.unwrap_or(bounds.committed_end), bounds.log_start))
         {
             Ok((before, log_start)) if before > log_start => needed.push((deletion, before)),
-            // Kafka Streams repeats its deletions for all partitions, even those without new records.
+            // Skip a deletion that would remove nothing. This is common, because Kafka Streams repeats its deletions
+            // for all partitions, even those without new records.
             Ok((_, log_start)) => answer(deletion.position, Ok(log_start)),
             Err(error) => answer(deletion.position, Err(error)),
         }

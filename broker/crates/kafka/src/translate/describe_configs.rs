@@ -64,7 +64,7 @@ pub(super) struct Config {
     pub source: Source,
     value_type: ConfigType,
     pub is_read_only: bool,
-    /// `None` for broker and group configs.
+    /// The key of a topic config. `None` for broker and group configs.
     key: Option<ConfigKey>,
 }
 
@@ -213,7 +213,8 @@ pub(super) fn topic_configs(
             Some(value) => (value.into(), Source::Topic),
             // Kafka hides this config unless it is set.
             None if key == ConfigKey::INTERNAL_SEGMENT_BYTES => return None,
-            // Tools raise an alarm if the number of in-sync replicas listed is below this config.
+            // Report at most the number of replicas that are listed, because tools raise an alarm if fewer in-sync
+            // replicas are listed than this config requires.
             None if key == ConfigKey::MIN_INSYNC_REPLICAS => {
                 let count = view.state().smallest_quorum().min(configs.listed_replicas_max());
                 (count.to_string(), Source::Default)
@@ -225,8 +226,8 @@ pub(super) fn topic_configs(
             value: Some(value),
             source,
             value_type: key.value_type(),
-            // MirrorMaker does not copy read-only configs. Mark this one as read-only, because the target cluster may
-            // not know it.
+            // MirrorMaker does not copy read-only configs. Mark the pool config as read-only, because the target
+            // cluster may not know that config.
             is_read_only: key == ConfigKey::POOL,
             key: Some(key),
         })
@@ -263,7 +264,8 @@ fn read_only(
     }
 }
 
-/// As in Kafka, a broker describes only itself. With a node per shard, that means any of its nodes.
+/// Returns the broker's configs. As in Kafka, a broker describes only itself. If the broker has one node per shard,
+/// `node_id` may name any of those nodes.
 fn broker_configs(broker: &Broker, view: &View, node_id: &str) -> Result<Vec<Config>, Failure> {
     let mut own_nodes =
         (0..broker.identity().shards).filter_map(|shard| view.own_node(ShardId(shard)));

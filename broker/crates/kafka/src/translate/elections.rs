@@ -22,7 +22,7 @@ const UNCLEAN: i8 = 1;
 /// Estimated memory of one partition's result and error message, counting both the decoded and encoded forms.
 pub(super) const RESULT_BYTES: usize = 512;
 
-/// A leadership transfer takes a few fsyncs. We wait up to 5 s for it to complete.
+/// The most polls for the completion of a leadership transfer, 5 s in total. A transfer takes a few fsyncs.
 const POLLS_MAX: usize = 250;
 const POLL_DELAY: Nanos = Nanos::from_millis(20);
 

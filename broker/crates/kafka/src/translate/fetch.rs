@@ -46,7 +46,7 @@ const RESULTS_PER_TURN: usize = 1_000;
 /// Heap bytes per partition from the end of the read until the response is encoded, assuming a long topic name.
 pub(super) const ANSWER_BYTES: usize = 640;
 
-/// The topics and partitions of a response, in response order. A long poll keeps this instead of the much larger
+/// The topics and partitions of a response, in response order. A long poll keeps this plan instead of the much larger
 /// request.
 #[derive(Default)]
 pub(super) struct Plan {
@@ -74,7 +74,7 @@ pub(super) struct SubFetch {
     pub kind: SubFetchKind,
     pub partitions: Vec<FetchPartition>,
     pub bytes_max: u32,
-    /// A sub-fetch with a wait is a long poll.
+    /// The longest time to wait for records. A sub-fetch that waits is a long poll.
     pub wait_max_ms: u32,
 }
 
@@ -84,7 +84,7 @@ pub(super) struct Found {
     pub batches: Vec<Piece>,
     /// The offset after the batches that were read, if any.
     pub end: Option<Offset>,
-    /// False if compaction has emptied all these batches.
+    /// Whether the batches that were read contain any records. False if compaction has emptied them all.
     has_records: bool,
 }
 
@@ -109,10 +109,11 @@ impl Found {
         if read_committed { self.result.stable_end } else { self.result.committed_end }
     }
 
-    /// Appends the result of a later sub-fetch. The later result's offset bounds replace the earlier ones, because they
-    /// cover the batches of both sub-fetches.
+    /// Appends the result of a later sub-fetch. The later result's offset bounds replace the earlier ones, because the
+    /// later bounds cover the batches of both sub-fetches.
     pub fn append(&mut self, mut later: Self) {
-        // A transaction may have batches in both sub-fetches. Clients expect it to be listed once, in offset order.
+        // A transaction may have batches in both sub-fetches. Clients expect each aborted transaction to be listed
+        // once, in offset order.
         let aborted = &mut later.result.aborted;
         aborted.append(&mut self.result.aborted);
         aborted.sort_by_key(|range| range.first);
@@ -218,8 +219,8 @@ async fn read_plan(
     fill_response(broker, request, &partitions, &mut found, held_bytes).await;
 
     // Delay a response without records in three cases, because the consumer would retry immediately: the broker is
-    // overloaded, a failed read is being hidden from the client, or only empty batches were found. The first two have
-    // no error code that the consumer could back off on, and some consumers do not advance past empty batches.
+    // overloaded, a failed read is being hidden from the client, or only empty batches were found. The first two cases
+    // have no error code that the consumer could back off on, and some consumers do not advance past empty batches.
     let has_silent_error = found.values().any(|Found { result, .. }| {
         result.error == Some(ErrorCode::Overloaded) || hides_failed_read(broker, request, result)
     });
@@ -256,7 +257,7 @@ impl<'a> ResponseBuilder<'a> {
         Self { broker, request, wanted, found, room, node_endpoints: Vec::new() }
     }
 
-    /// Must be called with the topics in plan order.
+    /// Builds the response for the next topic. Must be called with the topics in plan order.
     fn next_topic(&mut self, topic: PlannedTopic) -> FetchResponseTopic {
         let view = self.broker.view();
         let (own, later) = self.wanted.split_at(topic.partition_count);
@@ -334,7 +335,7 @@ pub(super) fn find_topic<'v>(
 }
 
 impl Plan {
-    /// Skips duplicate partitions.
+    /// Builds the plan for a request's topics, skipping duplicate partitions.
     async fn of_request(broker: &Broker, topics: Vec<FetchRequestTopic>) -> Self {
         let view = broker.view();
         let mut plan = Self::default();
@@ -365,7 +366,8 @@ impl Plan {
         plan
     }
 
-    /// Preserves the partition order, so a topic may appear several times. Returns `None` if a topic has been deleted.
+    /// Builds the plan for a session's partitions. Their order is preserved, so a topic may appear several times.
+    /// Returns `None` if a topic has been deleted.
     pub fn of_session(broker: &Broker, positions: &[(PartitionId, Position)]) -> Option<Self> {
         let view = broker.view();
         let mut plan = Self::default();
@@ -386,7 +388,7 @@ impl Plan {
         Some(plan)
     }
 
-    /// Returns `None` if a partition is unknown or forbidden.
+    /// Returns the fetch position of each partition, or `None` if any partition is unknown or forbidden.
     pub fn positions(&self) -> Option<Vec<(PartitionId, Position)>> {
         self.partitions.iter().map(|wanted| Some((wanted.partition?.id, wanted.position))).collect()
     }
@@ -491,7 +493,7 @@ pub(super) async fn read(
     // The entries of all partitions arrive as one list. Each result says how many of the list's bytes belong to its
     // partition.
     let mut entries = broker.take_fetched().into_iter();
-    // An empty batch makes kafka-go read the partition again, and two make it panic.
+    // An empty batch makes kafka-go read the partition again, and two empty batches make it panic.
     let takes_empty_batches = !may_be_kafka_go(broker, request);
     let mut found = BTreeMap::new();
     for result in results {
@@ -519,7 +521,8 @@ pub(super) async fn read(
             end = Some(entry.next_offset);
         }
 
-        // A client can only advance to the later records by reading the empty batches.
+        // Send the withheld empty batches after all, because a client can advance to the later records only by reading
+        // them.
         if !has_records && end.is_some_and(|end| end < result.committed_end) {
             batches.append(&mut withheld);
         }

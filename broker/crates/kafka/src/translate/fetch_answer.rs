@@ -5,7 +5,7 @@ use crate::message::FetchResponse;
 
 pub(super) struct FetchAnswer {
     pub response: FetchResponse,
-    /// Replaces the response's `responses` field.
+    /// The pre-encoded topics. If set, they replace the response's `responses` field.
     pub topics: Option<WrittenTopics>,
 }
 
@@ -25,7 +25,7 @@ impl Field for FetchAnswer {
         reader.read::<FetchResponse>().map(Self::from)
     }
 
-    /// Follows the declaration of [`FetchResponse`].
+    /// Encodes the fields in the same way as the declaration of [`FetchResponse`].
     fn write(&self, writer: &mut Writer) {
         let response = &self.response;
         let Some(topics) = &self.topics else { return writer.write(response) };

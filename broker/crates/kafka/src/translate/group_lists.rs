@@ -23,7 +23,7 @@ const DESCRIBE_REPORTS_MISSING_FROM: i16 = 6;
 /// Estimated heap bytes of a description, excluding its members and name.
 const DESCRIPTION_BYTES: usize = 1 << 10;
 
-/// A client asks every node and merges the lists.
+/// Lists only the groups that this node coordinates, because a client asks every node and merges the lists.
 pub(super) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> ListGroupsResponse {
     let listed = match list_own_groups(broker).await {
         Ok(listed) => listed,
@@ -53,7 +53,7 @@ impl Filter {
         Self(wanted.into_iter().map(|value| value.trim().to_ascii_lowercase()).collect())
     }
 
-    /// An empty filter matches every value.
+    /// Whether the value matches the filter. An empty filter matches every value.
     fn passes(&self, value: &str) -> bool {
         self.0.is_empty() || self.0.contains(&value.to_ascii_lowercase())
     }

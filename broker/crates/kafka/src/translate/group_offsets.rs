@@ -42,9 +42,10 @@ use crate::{Broker, KafkaError, ids};
 
 /// The first version of OffsetCommit and OffsetFetch that supports KIP-848 and its errors.
 const MEMBER_EPOCHS_FROM: i16 = 9;
-/// The first version of both that names topics by their ids.
+/// The first version of OffsetCommit and OffsetFetch that names topics by their ids.
 const TOPIC_IDS_FROM: i16 = 10;
-/// The first versions of OffsetFetch with an error for the whole group, and with several groups.
+/// The first version of OffsetFetch that has an error for the whole group. The next constant is the first version that
+/// has several groups.
 const GROUP_ERROR_FROM: i16 = 2;
 const BATCHED_FROM: i16 = 8;
 
@@ -80,7 +81,7 @@ pub(super) async fn offset_commit(
     };
     let view = view_for_commit(broker, &request.group_id, &request.topics).await;
 
-    // For each partition in the request: its id if it is sent to the coordinator, otherwise its error.
+    // Each partition in the request is mapped to its id if it is sent to the coordinator, and to its error otherwise.
     let mut changes = Vec::new();
     let mut outcomes = Vec::new();
     for topic in &request.topics {
@@ -205,8 +206,8 @@ pub(super) async fn offset_fetch(
     broker: &Broker,
     request: OffsetFetchRequest,
 ) -> OffsetFetchResponse {
-    // Use a confirmed view. With an outdated one, a new topic would appear to have no offsets, or would get the offsets
-    // of a deleted topic with the same name.
+    // Use a confirmed view. With an outdated view, a new topic would appear to have no offsets, or would get the
+    // offsets of a deleted topic with the same name.
     let view =
         confirmed_live_view(broker).await.map(|live| live.view).map_err(|failure| failure.error);
     let view = view.as_deref().map_err(|error| *error);
@@ -321,7 +322,7 @@ fn errors_of_failed_fetch(
         // partitions but never read them.
         Some(KafkaError::UNSTABLE_OFFSET_COMMIT)
     } else {
-        // Sarama checks only the partition errors.
+        // Repeat a transient error on each partition, because Sarama checks only the partition errors.
         is_transient.then_some(error)
     };
     (error, of_partitions)
@@ -424,8 +425,8 @@ impl<'a> OffsetReader<'a> {
         }
     }
 
-    /// Returns the leader epoch of a committed offset, or `None` if it is above the epoch that Metadata reports to this
-    /// client.
+    /// Returns the leader epoch of a committed offset, or `None` if that epoch is above the epoch that Metadata reports
+    /// to this client.
     ///
     /// A client that has seen the higher epoch may ignore the partition's leader until Metadata reports that epoch too,
     /// which may never happen. In a single-replica lane, for example, each startup increases the epoch stored in
@@ -456,8 +457,8 @@ impl<'a> OffsetReader<'a> {
         }
     }
 
-    /// Asks the coordinator on another broker. Only native requests can be forwarded, and their pages cover all of a
-    /// group's partitions.
+    /// Asks the coordinator on another broker. Only native requests can be forwarded, and the pages of a native request
+    /// cover all of a group's partitions.
     async fn read_elsewhere(&mut self, wanted: Option<&[PartitionId]>) -> Result<(), KafkaError> {
         let mut next = wanted.map_or(Some(PartitionId(0)), |wanted| wanted.first().copied());
         while let Some(first) = next {

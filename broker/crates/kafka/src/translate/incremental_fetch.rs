@@ -25,7 +25,7 @@ use crate::{Broker, FetchSession, KafkaError, ids};
 /// The size of a batch header. Any batch satisfies a `min_bytes` up to this value.
 const BATCH_BYTES_MIN: i32 = 61;
 
-/// Partitions that one request may read when memory is short.
+/// The most partitions that one request may read when memory is short.
 const PARTITIONS_MIN: usize = 32;
 
 /// Opens a session with the partitions of a full fetch. Returns its id, or 0 if the client has to continue without a
@@ -74,7 +74,7 @@ fn identify(request: &FetchRequest) -> NextRequest {
     }
 }
 
-/// Returns `None` if the session must be closed.
+/// Reads the partitions that have changed. Returns `None` if the session must be closed.
 async fn fetch_changes(
     broker: &Broker,
     session: &FetchSession,

@@ -5,8 +5,8 @@
 //! records that the leader has not fsynced yet, and an end offset below a consumer's position rewinds that consumer.
 //!
 //! A consumer may also ask about an epoch above the lane's, if the records were copied from another cluster or written
-//! by a single-replica lane. It gets the same response, because "unknown epoch" would make it jump to the end of the
-//! partition.
+//! by a single-replica lane. Such a consumer gets the same response, because "unknown epoch" would make it jump to the
+//! end of the partition.
 
 use corelog_protocol::access::Operation;
 use corelog_protocol::message::{OffsetSearch, OffsetsQuery};
@@ -23,7 +23,7 @@ use crate::message::{
 struct Asked {
     /// Index of the topic in the response, and of the partition within that topic.
     position: (usize, usize),
-    /// `None` if the request specifies no epoch.
+    /// The leader epoch that the request asks about, or `None` if it specifies no epoch.
     epoch: Option<i32>,
 }
 

@@ -58,7 +58,8 @@ pub(super) async fn call_leaders(
     call_with_retries(broker, requests.len(), request_at, is_safe_to_repeat).await
 }
 
-/// A request may be resent only if it definitely had no effect.
+/// Whether a request that failed with this code may be resent. That is the case only if the request definitely had no
+/// effect.
 pub(super) fn is_safe_to_repeat(code: ErrorCode) -> bool {
     code.is_definite() && code.may_retry()
 }

@@ -28,7 +28,8 @@ enum Wanted {
 }
 
 impl Wanted {
-    /// Negative timestamps are sentinel values, each introduced in a particular version.
+    /// Interprets a request's timestamp. Negative timestamps are sentinel values, each introduced in a particular
+    /// version.
     fn of(timestamp: i64, version: i16, has_bucket: bool) -> Result<Self, KafkaError> {
         match (timestamp, version) {
             (0.., _) => Ok(Self::FirstFrom(timestamp)),
@@ -36,7 +37,8 @@ impl Wanted {
             (-4, 8..) if has_bucket => Ok(Self::LocalStart),
             (-2, _) | (-4, 8..) => Ok(Self::LogStart),
             (-3, 7..) => Ok(Self::HighestTimestamp),
-            // The last offset that was uploaded, and the first one that is still to be uploaded.
+            // These sentinels ask for the last offset that was uploaded, and for the first offset that is still to be
+            // uploaded.
             (-5, 9..) | (-6, 11..) => Ok(Self::Tiered),
             _ => Err(KafkaError::UNSUPPORTED_VERSION),
         }
@@ -119,7 +121,7 @@ pub(super) async fn list_offsets(
                 let offset_at = answer.offset_at.filter(|offset| *offset < answer.stable_end);
                 let stable =
                     OffsetsAnswer { committed_end: answer.stable_end, offset_at, ..answer };
-                // The record at the last stable offset may be from an earlier epoch.
+                // Report no leader epoch, because the record at the last stable offset may be from an earlier epoch.
                 fill(response, &Asked { leader_epoch: -1, ..*asked }, &stable);
             }
             Ok(answer) => fill(response, asked, &answer),
@@ -129,7 +131,7 @@ pub(super) async fn list_offsets(
     ListOffsetsResponse { topics, ..Default::default() }
 }
 
-/// Fields that are not set here stay -1.
+/// Fills in one partition's response. Fields that are not set here stay -1.
 ///
 /// The leader epoch in the response is that of the record at the offset, so only the high watermark gets the current
 /// epoch. If a client got the current epoch for an older record, it would see the epochs of the following records as

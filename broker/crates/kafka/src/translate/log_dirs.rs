@@ -70,7 +70,8 @@ pub(super) async fn describe_log_dirs(
     }
 }
 
-/// The partitions whose replica on this broker, if it has one, belongs to the node that was asked.
+/// The partitions that belong to the queried node, in the sense that a replica on this broker would be reported under
+/// that node.
 fn partitions_of_node<'v>(
     broker: &Broker,
     view: &'v View,
@@ -102,7 +103,8 @@ fn describe_directory(
     }
 }
 
-/// Returns the number of heap bytes added to the response. As in Kafka, a failed directory lists no replicas.
+/// Adds the replicas to the response, and returns the number of heap bytes added. As in Kafka, a failed directory lists
+/// no replicas.
 fn add_replicas(
     result: &mut DescribeLogDirsResponseResult,
     report: &DirectoryReport,

@@ -27,7 +27,8 @@ use crate::{Broker, KafkaError, Need};
 /// Sent instead of the authorized operations if the client did not ask for them.
 const OPERATIONS_OMITTED: i32 = i32::MIN;
 
-/// Maximum number of topics that one Metadata request creates. Each needs a commit. The client asks again for the rest.
+/// Maximum number of topics that one Metadata request creates. Each creation needs a commit. The client asks again for
+/// the remaining topics.
 const CREATIONS_MAX: usize = 32;
 
 /// If a client has waited this long for the list of all topics and the ACL rules have changed in the meantime, the list
@@ -35,7 +36,7 @@ const CREATIONS_MAX: usize = 32;
 const RIGHTS_AGE_MAX: Nanos = Nanos::from_millis(500);
 const LIST_ATTEMPTS_MAX: usize = 4;
 
-/// Clients treat these as internal topics, so an ordinary topic with one of these names would mislead them.
+/// Clients treat these names as internal topics, so an ordinary topic with one of these names would mislead clients.
 const INTERNAL_TOPICS: [&str; 6] = [
     GROUPS_TOPIC,
     TRANSACTIONS_TOPIC,
@@ -64,7 +65,7 @@ impl<'a> Wanted<'a> {
     fn of(request: &'a MetadataRequest, version: i16) -> Option<Self> {
         let topics = match request.topics.as_deref() {
             None => return Some(Self::All),
-            // Version 0 has no null.
+            // Version 0 has no null array, so an empty list means all topics.
             Some([]) if version == 0 => return Some(Self::All),
             Some(topics) => topics,
         };
@@ -74,7 +75,8 @@ impl<'a> Wanted<'a> {
             let names = topics.iter().map(|topic| topic.name.as_deref());
             return names.collect::<Option<_>>().map(Self::Names);
         }
-        // Versions 10 and 11 have the field but must not use it. As in Kafka, names are ignored if there are also ids.
+        // Versions 10 and 11 have the topic id field but must not use it. As in Kafka, names are ignored if there are
+        // also ids.
         (version >= 12).then_some(Self::Ids(ids))
     }
 
@@ -165,7 +167,7 @@ async fn all_topics(
         let asked_at = broker.now().monotonic;
         let list = broker.wait_for(Need::TopicList(Box::new(list))).await;
 
-        // I21: a revocation during a long wait must apply to this response too.
+        // I21: if a permission was revoked during a long wait, the revocation must apply to this response too.
         let view = broker.view();
         let is_allowed = broker.now().monotonic - asked_at < RIGHTS_AGE_MAX
             || view.security_version() <= security_version
@@ -218,13 +220,13 @@ async fn create_missing(broker: &Broker, pending: &mut BTreeSet<&str>) {
             Ok(_) => {}
             Err(refusal) if refusal.code == ErrorCode::TopicExists => {}
             Err(refusal) if refusal.code == ErrorCode::LimitReached => return pending.clear(),
-            // The other topics would fail for the same reason.
+            // Stop here, because creating the other topics would fail for the same reason.
             Err(_) => return,
         }
     }
 }
 
-/// `pending`: topics whose creation may not be complete.
+/// Describes the requested topics. `pending` holds the topics whose creation may not be complete.
 fn metadata_topics(
     cluster: &Cluster,
     wanted: &Wanted<'_>,
@@ -282,7 +284,7 @@ fn metadata_partition(
     placement: &Placement,
     version: i16,
 ) -> MetadataResponsePartition {
-    // A client of version 0 expects to find every replica among the brokers of the response.
+    // A client that uses version 0 expects every replica to be among the brokers listed in the response.
     let hides_replicas = version == 0 && !placement.offline.is_empty();
     let error_code = if placement.leader == NO_NODE {
         KafkaError::LEADER_NOT_AVAILABLE

@@ -2,7 +2,7 @@
 //! advertises.
 //!
 //! A translation makes no decisions about the broker's state. It resolves names to ids, makes its calls, and converts
-//! their results into the Kafka response. See `exchange.rs` for how it runs.
+//! their results into the Kafka response. See `exchange.rs` for how a translation runs.
 
 mod acls;
 mod alter_configs;
@@ -57,7 +57,8 @@ pub struct Translation {
     /// The name of the request's type.
     pub name: &'static str,
     pub versions: RangeInclusive<i16>,
-    /// Charged once, before the request is decoded. The translation's calls are not charged again.
+    /// The request's cost, which is charged once, before the request is decoded. The translation's calls are not
+    /// charged again.
     pub cost: Cost,
     start: fn(&Broker, &mut Reader<'_>) -> Result<Translating, DecodeError>,
 }

@@ -79,7 +79,8 @@ pub(super) async fn query_offsets(
     results
 }
 
-/// Clients retry on all of these errors, except for offset out of range and authorization failures.
+/// Maps an error code to a Kafka partition error. Clients retry on all of the resulting errors, except for offset out
+/// of range and authorization failures.
 pub(super) fn partition_error(code: ErrorCode) -> KafkaError {
     match code {
         ErrorCode::UnknownPartition => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
@@ -90,7 +91,7 @@ pub(super) fn partition_error(code: ErrorCode) -> KafkaError {
         | ErrorCode::StorageFull
         | ErrorCode::RangeCorrupt => KafkaError::KAFKA_STORAGE_ERROR,
         ErrorCode::DeadlineExceeded => KafkaError::REQUEST_TIMED_OUT,
-        // Also used for an overload, because every client knows this code and backs off before retrying.
+        // This code is also used for an overload, because every client knows it and backs off before retrying.
         _ => KafkaError::NOT_LEADER_OR_FOLLOWER,
     }
 }

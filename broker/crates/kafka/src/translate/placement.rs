@@ -28,10 +28,10 @@ const OUTAGE_POLL_INTERVAL: Nanos = Nanos::from_millis(200);
 /// The nodes that host one lane's partitions.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Placement {
-    /// [`NO_NODE`] during an election, or if the leader is dead.
+    /// The leader's node. It is [`NO_NODE`] during an election, or if the leader is dead.
     pub leader: i32,
     pub leader_epoch: i32,
-    /// The preferred leader comes first.
+    /// The replicas' nodes, with the preferred leader first.
     pub replicas: Vec<i32>,
     pub in_sync: Vec<i32>,
     /// The replicas on dead brokers.
@@ -69,7 +69,8 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    /// Asks shard 0. If this broker is out of date, closes the connection so that the client asks another broker.
+    /// Gets a confirmed view of the cluster from shard 0. If this broker is out of date, closes the connection so that
+    /// the client asks another broker.
     pub async fn confirmed(broker: &Broker) -> Self {
         let live = match live_view(broker).await {
             Ok(live) => live,

@@ -30,7 +30,8 @@ pub(super) async fn init_producer_id(
     InitProducerIdResponse { error_code, producer_epoch: -1, ..Default::default() }
 }
 
-/// Kafka's rule since KIP-679. The topic need not exist yet.
+/// Whether the client may produce idempotently. As in Kafka since KIP-679, permission to write to any topic is enough,
+/// and that topic need not exist yet.
 fn may_produce(broker: &Broker) -> bool {
     let view = broker.view();
     let rights = broker.rights(&view);

@@ -70,14 +70,15 @@ fn describe(
     status: &ClusterStatusReply,
 ) -> Result<DescribeQuorumResponsePartition, Failure> {
     let view = broker.view();
-    // With a node per shard, the group runs on each broker's first node.
+    // If there is one node per shard, the metadata Raft group is reported as running on each broker's first node.
     let node_of = |id: BrokerId| view.nodes().find(|node| node.broker == id).map(|node| node.id);
     let Some(leader_id) = status.metadata_leader.and_then(node_of) else {
         let message = "this broker knows no controller: see `corelog cluster status`";
         return Err(Failure::new(KafkaError::NOT_LEADER_OR_FOLLOWER, message));
     };
 
-    // The controller reports only whether it is in contact with a member, not that member's progress.
+    // The controller reports only whether it is in contact with a member, not that member's progress. So every member
+    // in contact is reported as being at the high watermark.
     let high_watermark = status.version.cast_signed();
     let state_of = |&id: &BrokerId| {
         let has_contact = status.broker(id).is_some_and(|member| member.is_alive == Some(true));

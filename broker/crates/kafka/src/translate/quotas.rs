@@ -45,7 +45,7 @@ const KEYS: [(QuotaKind, &str); 7] = [
     (QuotaKind::Partitions, "partition_count"),
 ];
 
-/// The type and the name of each part of an entity. `None` stands for the default. Topics have no parts.
+/// The type and name of each part of an entity. A name of `None` stands for the default. A topic entity has no parts.
 fn parts_of(entity: &QuotaEntity) -> impl Iterator<Item = (&'static str, Option<&str>)> {
     let user = entity.user().and_then(|user| user.as_str().strip_prefix(USER_PREFIX));
     let names = [(USER, user), (CLIENT_ID, entity.client_id())];
@@ -129,7 +129,7 @@ fn matches_filter(filter: &DescribeClientQuotasRequest, entity: &QuotaEntity) ->
     })
 }
 
-/// Each entity gets its own change and its own result.
+/// Handles each entity separately, with its own change and its own result.
 pub(super) async fn alter_client_quotas(
     broker: &Broker,
     request: AlterClientQuotasRequest,

@@ -59,7 +59,8 @@ impl TopicPlan {
         }
     }
 
-    /// Returns the new replication factor if all partitions of the topic get it. Otherwise rejects the change.
+    /// Returns the new replication factor if the request assigns it to all partitions of the topic. Otherwise rejects
+    /// the change.
     fn check_factor(&mut self, cluster: &Cluster, may_change: bool) -> Option<usize> {
         let (_, first) = self.accepted().find(|(_, target)| target.changes_factor)?;
         let alike = self.accepted().filter(|(_, target)| target.factor == first.factor);

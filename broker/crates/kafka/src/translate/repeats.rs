@@ -3,7 +3,8 @@
 
 use std::collections::BTreeSet;
 
-/// Kafka responds to every duplicate. We respond to a few, for clients that repeat a name by mistake.
+/// The most occurrences of one name that get a response. Kafka responds to every duplicate, but a few are enough for
+/// clients that repeat a name by mistake.
 const ANSWERED_MAX: usize = 8;
 
 /// The names that a request has used so far.

@@ -123,7 +123,7 @@ impl Filling {
         });
     }
 
-    /// Returns `None` if the response is complete.
+    /// Plans the next sub-fetch. Returns `None` if the response is complete.
     fn next_sub_fetch(&self, broker: &Broker) -> Option<SubFetch> {
         // A client may never read its response, which then stays in memory. So let the response grow only while at
         // least as much memory remains for the other clients of the same account.

@@ -18,15 +18,16 @@ use crate::message::{Api, MetadataRequest, MetadataResponse};
 
 /// Topics and partitions per time slice, which takes about a third of a millisecond. A topic is never split.
 pub(super) const SLICE_ITEMS: usize = 1_024;
-/// A size that the buffer pool does not round up.
+/// The size of one piece of the list, chosen so that the buffer pool does not round it up.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// One list, from the first request for it until its release.
+/// A topic list, which exists from the first request for it until it is released.
 pub struct TopicList {
-    /// Taken from the first client that asked.
+    /// The shard handle of the first client that asked for the list.
     broker: Broker,
     cluster: Cluster,
-    /// `None` if the list is the same for all clients that may describe every topic.
+    /// The subject whose permissions filter the list. `None` if the list is the same for all clients that may describe
+    /// every topic.
     subject: Option<Subject>,
     has_operations: bool,
     /// The next slice starts after this name. `None` once the list is complete.
@@ -118,7 +119,7 @@ impl TopicList {
         &self.encoded
     }
 
-    /// Responses that are still being sent hold their own references.
+    /// Releases the list's buffers. Responses that are still being sent hold their own references.
     pub fn release(self, memory: &mut dyn Memory) {
         self.encoded.pieces.into_iter().for_each(|piece| memory.release(piece.slot));
     }
@@ -147,7 +148,8 @@ impl Field for MetadataAnswer {
         reader.read::<MetadataResponse>().map(Self::from)
     }
 
-    /// Follows the declaration of [`MetadataResponse`]. A scenario compares the two in every version.
+    /// Encodes the fields in the same way as the declaration of [`MetadataResponse`]. A test scenario compares the two
+    /// encodings in every version.
     fn write(&self, writer: &mut Writer) {
         let response = &self.response;
         let Some(list) = &self.list else { return writer.write(response) };

@@ -39,7 +39,7 @@ const LISTS_CONFIGS_FROM: i16 = 5;
 struct NewTopic {
     create: TopicCreate,
     configs: TopicConfigs,
-    /// Empty if the controller chooses the lanes.
+    /// The lanes for the topic's partitions. Empty if the controller chooses the lanes.
     lanes: Vec<LaneId>,
 }
 
@@ -115,7 +115,7 @@ pub(super) async fn create_topics(
     response
 }
 
-/// `assigner` is created for the first topic of the request that has assignments.
+/// Validates one new topic. `assigner` is created when the first topic with explicit assignments is checked.
 async fn check_new_topic<'v>(
     broker: &Broker,
     view: &'v View,
@@ -187,9 +187,9 @@ fn partition_limit() -> String {
     format!("a topic has 1 to {PARTITIONS_PER_TOPIC_MAX} partitions")
 }
 
-/// Every topic gets the lanes' replication factor. A client may ask for fewer replicas, and then sees only that many.
-/// It may ask a standalone broker for more, because Kafka Connect and others ask for 3 by default and could not be
-/// tried out otherwise.
+/// Checks the requested replication factor. Every topic really gets the replication factor of its lanes. A client may
+/// ask for fewer replicas, and then sees only that many. A client may also ask a standalone broker for more replicas,
+/// because Kafka Connect and other tools ask for 3 by default and could not be tried out otherwise.
 fn check_replicas(view: &View, wanted: i16) -> Result<(), Failure> {
     let real = i32::from(view.state().new_topic_replicas());
     match i32::from(wanted) {
@@ -377,8 +377,8 @@ async fn check_new_partitions<'v>(
             .await?;
     }
 
-    // Force the change, because Kafka allows adding partitions to a compacted topic and its clients cannot ask to
-    // force. A topic with an ordered queue is the exception, since new partitions would break the ordering.
+    // Force the change, because Kafka allows adding partitions to a compacted topic and Kafka clients have no way to
+    // force a change. A topic with an ordered queue is the exception, since new partitions would break the ordering.
     let force = !topic.has_ordered_queue;
     let changes = TopicChanges { partitions: Some(count), force, ..TopicChanges::default() };
     Ok((

@@ -291,7 +291,8 @@ async fn producers(
     }
 }
 
-/// Unlike in Kafka, a client cannot write a marker into one partition. It can only have a whole transaction aborted.
+/// Handles WriteTxnMarkers. Unlike in Kafka, a client cannot write a marker into a single partition, and can only
+/// request the abort of a whole transaction.
 pub(super) async fn write_markers(
     broker: &Broker,
     request: WriteTxnMarkersRequest,

@@ -34,9 +34,10 @@ use crate::message::{
 };
 use crate::{KafkaError, ids};
 
-/// The first version of EndTxn and of TxnOffsetCommit that means version 2 of the protocol.
+/// The first version of EndTxn and of TxnOffsetCommit that implies version 2 of the transaction protocol.
 const PROTOCOL_2_FROM: i16 = 5;
-/// The first versions whose clients know `PRODUCER_FENCED`, for InitProducerId and for the other coordinator requests.
+/// The first version of InitProducerId whose clients know `PRODUCER_FENCED`. The next constant is the same for the
+/// other coordinator requests.
 const INIT_FENCED_FROM: i16 = 4;
 const FENCED_FROM: i16 = 2;
 
@@ -168,7 +169,7 @@ pub(super) async fn commit_offsets(
     broker: &Broker,
     request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
-    // For each partition of the request: its offset, or its error. A negative offset stages nothing.
+    // Map each partition of the request to its offset or its error. A negative offset stages nothing.
     let resolve = |view: &View| -> Vec<Result<Option<CommittedOffset>, KafkaError>> {
         let named = request
             .topics
@@ -296,7 +297,7 @@ async fn coordinate(
     match call(broker, TransactionRequest::Coordinate(request)).await {
         Ok(TransactionReply::Changed(changed)) => Ok(changed),
         Ok(_) => Err(coordinator_error(WRONG_REPLY)),
-        // Close the connection. If the client is still waiting for the response, it retries on a new one.
+        // Close the connection. If the client is still waiting for the response, it retries on a new connection.
         Err(refusal) if refusal.code == ErrorCode::StaleConnection => {
             broker.disconnect(refusal.message).await
         }

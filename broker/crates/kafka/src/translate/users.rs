@@ -40,7 +40,7 @@ pub(super) async fn describe_user_scram_credentials(
     }
 }
 
-/// Describes each named user once. Without names it describes all users.
+/// Describes each named user once, or all users if the request names none.
 async fn describe_users(
     broker: &Broker,
     mut names: Vec<String>,
@@ -82,7 +82,7 @@ async fn describe_users(
     Ok(results)
 }
 
-/// Each user gets a separate change and a separate result.
+/// Handles each user separately, with its own change and its own result.
 pub(super) async fn alter_user_scram_credentials(
     broker: &Broker,
     request: AlterUserScramCredentialsRequest,
@@ -119,7 +119,7 @@ pub(super) async fn alter_user_scram_credentials(
 /// The change of one user's password for one mechanism.
 struct Alteration<'a> {
     mechanism: i8,
-    /// `None` for a deletion.
+    /// The new password's credentials, or `None` if the password is being deleted.
     upsertion: Option<&'a AlterUserScramCredentialsRequestUpsertion>,
 }
 
@@ -145,7 +145,8 @@ fn change_of(name: &str, alterations: &[Alteration<'_>]) -> Result<AdminRequest,
     Ok(AdminRequest::call(AccessChange { edits }))
 }
 
-/// The client has run PBKDF2, so this takes only three hashes. The salted password itself is not stored.
+/// Derives the verifier from a salted password. The client has already run PBKDF2, so this takes only three hashes. The
+/// salted password itself is not stored.
 fn verifier_of(
     mechanism: Mechanism,
     upsertion: &AlterUserScramCredentialsRequestUpsertion,

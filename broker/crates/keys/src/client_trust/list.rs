@@ -37,7 +37,8 @@ impl RevocationList {
             && entries.any(|entry| entry.serial_number == *serial)
     }
 
-    /// An outdated list stays in use. Otherwise a late update would lock out all of the issuer's clients.
+    /// Returns a warning if the list is out of date. An outdated list stays in use, because a late update would
+    /// otherwise lock out all of the issuer's clients.
     pub(super) fn problem(&self, now: SystemTime) -> Option<String> {
         let due = self.fields.next_update.filter(|due| now > due.to_system_time())?;
         Some(format!(
@@ -73,7 +74,7 @@ pub(super) fn parse_newest(
     let sections: Vec<CertificateRevocationListDer<'static>> =
         pem_sections(&file.path, file.bytes(), "revocation list")?;
     let mut lists = Vec::new();
-    // Of two lists with the same time and number, the later one in the file wins.
+    // If two lists have the same time and number, the one that comes later in the file wins.
     for der in sections.into_iter().rev() {
         let list: CertificateList =
             CertificateList::from_der(&der).map_err(|error| wrong(error.to_string()))?;
@@ -81,7 +82,7 @@ pub(super) fn parse_newest(
         let signer = signer(authorities, &fields.issuer, &der);
         lists.push(RevocationList { der, signer, fields });
     }
-    // A number is encoded with its length first, so byte order matches numeric order.
+    // A list's number is encoded with its length first, so comparing the bytes gives numeric order.
     lists.sort_by_cached_key(|list| {
         let number = list.extension(NUMBER).map(<[u8]>::to_vec);
         Reverse((list.fields.this_update.to_system_time(), number))

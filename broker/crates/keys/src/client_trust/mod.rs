@@ -36,7 +36,7 @@ pub(crate) struct ClientTrust {
 pub(crate) enum Distrust {
     Expired,
     Revoked,
-    /// The CA that signed this one is not trusted.
+    /// The CA that signed this CA is not trusted.
     Signer,
 }
 
@@ -54,7 +54,7 @@ struct Authority {
 }
 
 impl ClientTrust {
-    /// `contents` holds the CAs, optionally followed by the revocation lists.
+    /// Parses the files. `contents` holds the CAs, optionally followed by the revocation lists.
     pub(crate) fn parse(contents: &[Content]) -> Result<Self, KeyError> {
         let mut authorities = parse_authorities(&contents[0])?;
         let lists = contents.get(1).map(|file| list::parse_newest(file, &authorities));
@@ -143,7 +143,7 @@ impl Authority {
         self.certificate.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes()
     }
 
-    /// Does not consider the CA that signed this one.
+    /// Returns the reason why this CA is not trusted, if any, without considering the CA that signed it.
     fn distrust(&self, now: SystemTime) -> Option<Distrust> {
         if self.is_revoked {
             return Some(Distrust::Revoked);

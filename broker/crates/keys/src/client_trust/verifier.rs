@@ -19,7 +19,8 @@ use super::Authority;
 use super::list::RevocationList;
 use crate::tls::PROVIDER;
 
-/// Accepts a certificate if any of its groups does. With no groups, it rejects every certificate.
+/// Accepts a certificate if the verifier of any CA group accepts it. If there are no groups, every certificate is
+/// rejected.
 #[derive(Debug)]
 pub(super) struct ClientVerifier {
     groups: Vec<Arc<dyn ClientCertVerifier>>,
@@ -46,7 +47,7 @@ impl ClientVerifier {
                 named.is_none_or(|authority| list.signer == Some(authority.id))
             };
             // Revocation lists are configured, but none applies to this group's CAs. Leave the group out, so that its
-            // clients are rejected. Given no list, rustls would skip revocation checks.
+            // clients are rejected. If it were given no list, rustls would skip revocation checks.
             if !lists.is_empty() && !lists.iter().any(|list| fits(&list)) {
                 continue;
             }
@@ -74,7 +75,7 @@ pub(super) fn build<'a>(
 }
 
 impl ClientCertVerifier for ClientVerifier {
-    /// A client without a certificate logs in with a password or a token.
+    /// A certificate is optional, because a client without one can log in with a password or a token.
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -13,8 +13,8 @@ use super::swap::CleanContext;
 use crate::format::WRITE_GROUPS_START;
 use crate::store::segment::{CleaningState, IndexLocation, SealedSegment};
 
-/// Ticks that a half-live segment waits before it is rewritten, because its remaining entries often expire soon. A
-/// segment with less live data waits proportionally less.
+/// The number of ticks for which a half-live segment waits before it is rewritten, because its remaining entries often
+/// expire soon. A segment with less live data waits for a proportionally shorter time.
 const WAIT_TICKS: u64 = 120;
 
 pub struct Assessment {
@@ -45,8 +45,8 @@ impl Cleaner {
 
     /// Whether the segment must stay unchanged until a restore point has uploaded it.
     ///
-    /// Returns false if disk space is low or a repair is pending, because these must not wait for the bucket (I29). The
-    /// cleaner then goes ahead, and the restore point is abandoned.
+    /// Returns false if disk space is low or a repair is pending, because freeing space and repairs must not wait for
+    /// the bucket (I29). The cleaner then goes ahead, and the restore point is abandoned.
     pub(super) fn waits_for_cut(&self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) -> bool {
         let is_urgent = self.is_space_low
             || cx.segments.preparer.is_full()
@@ -131,7 +131,7 @@ impl Cleaner {
             .map_or(u64::MAX, |free| free.saturating_sub(cx.common.config.reserve_least_bytes));
         let mut due_at = None;
         let readiness = match state {
-            // The new file must fit on the disk, and only a tiny one may use the reserve kept for metadata.
+            // The new file must fit on the disk, and only a tiny file may use the reserve kept for metadata.
             _ if !is_possible || kept_bytes > room.max(32 << 10) => Readiness::Pinned,
             CleaningState::RetryAt(_) => Readiness::Pinned,
             CleaningState::WorthwhileSince(since) if now >= since + wait => {
@@ -158,9 +158,9 @@ fn kept_bytes(sealed: &SealedSegment, superseded_bytes: u64) -> u64 {
     if sealed.replaces_through.is_none() {
         return sealed.batch_bytes - dead;
     }
-    // In a segment that was already rewritten, another rewrite cannot remove the header, gaps and footer. If they
-    // counted as dead, the segment would be rewritten forever. So assume that the file shrinks in proportion to its
-    // dead batches.
+    // In a segment that was already rewritten, another rewrite cannot remove the header, gaps and footer. If those
+    // parts counted as dead, the segment would be rewritten forever. So assume that the file shrinks in proportion to
+    // its dead batches.
     let unused = match &sealed.index_location {
         IndexLocation::Footer(trailer) => {
             trailer.image_position.saturating_sub(sealed.write_groups_end)

@@ -31,7 +31,8 @@ pub struct Erasure {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ErasureState {
     pub number: u64,
-    /// Total size of the files that may still contain deleted data. It is at least 1 as long as any such file remains.
+    /// Total size of the files that may still contain deleted data. The value is at least 1 as long as any such file
+    /// remains.
     pub bytes_left: u64,
     /// The end of the log when the erasure began. If the log has since been truncated below that LSN, this is the
     /// current end.
@@ -46,7 +47,7 @@ impl Erasure {
     fn is_tainted(&self, sealed: &SealedSegment, partitions: &Partitions) -> bool {
         let is_deleted = |id| partitions.get(id).is_some_and(|partition| partition.deleted);
         // `replaces_through` is set if the cleaner wrote the segment. Such a file is always new, so the only deleted
-        // data that it can contain is batches of a deleted partition.
+        // data in it can be batches of a deleted partition.
         sealed.replaces_through.is_none() && self.may_be_reused(sealed.sequence)
             || sealed.parts.iter().any(|part| is_deleted(part.partition))
     }
@@ -116,8 +117,8 @@ impl Cleaner {
         let active_bytes = match segments.active() {
             Some(active) if erasure.is_active_tainted(active, partitions) => active.position,
             Some(_) => 0,
-            // There is no active segment yet after startup, so the cleaner has not run. Report the erasure as
-            // unfinished.
+            // Right after startup there is no active segment yet, so the cleaner has not run. Count one byte, so that
+            // the erasure is reported as unfinished.
             None => 1,
         };
         let removes_spare = common.purposes().any(|purpose| {

@@ -49,7 +49,7 @@ impl LiveMap {
         Self { ahead, open: BTreeMap::new() }
     }
 
-    /// Called when the reader has passed this entry.
+    /// Called after the reader has processed the entry with this header.
     pub fn on_entry(&mut self, header: &EntryHeader) {
         // Open the stretches that begin at or before this entry. Then close the stretch of the
         // entry's partition, if this batch has its last offset.

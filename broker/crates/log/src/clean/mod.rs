@@ -60,7 +60,8 @@ const REPAIR_WAIT: Nanos = Nanos::from_secs(2);
 pub struct Cleaner {
     rewrite: Option<Box<Rewrite>>,
     removals: Removals,
-    /// Entries from this LSN on must be kept for the shard. See [`super::Log::set_needed_from`].
+    /// The shard still needs the entries from this LSN on, so the cleaner must keep them. See
+    /// [`super::Log::set_needed_from`].
     needed_from: Lsn,
     /// Whether the operator has paused rewrites and compaction. Repairs continue, and the oldest segments are still
     /// dropped.
@@ -135,7 +136,7 @@ impl Cleaner {
         damage: &Damage,
     ) -> bool {
         let Some(active) = segments.active() else { return false };
-        // A pause does not stop repairs.
+        // A repair needs the roll even while the cleaner is paused, because pausing does not stop repairs.
         if damage.needs_rewrite().is_some_and(|(lsn, _)| lsn >= active.first_lsn) {
             return true;
         }
@@ -203,8 +204,8 @@ impl Cleaner {
         // with new records.
         let is_reserve_whole =
             cx.common.free_bytes.is_none_or(|free| free >= cx.common.config.reserve_bytes);
-        // Do not reuse a file that is too small, or one that was sealed less than half full, since that one is larger
-        // than the next segment needs to be.
+        // Do not reuse a file that is too small. Do not reuse a file that was sealed less than half full either,
+        // because it is larger than the next segment needs to be.
         let is_worth_keeping = sealed.file_bytes >= cx.reusable_bytes
             && (sealed.is_unused || 2 * sealed.written_bytes() >= sealed.file_bytes);
         // The metadata lane does not keep spare files waiting: it rarely needs another segment, and it does not monitor
@@ -271,8 +272,8 @@ impl Cleaner {
     fn advance_rewrite(&mut self, cx: &mut CleanContext<'_, '_>) -> bool {
         let Some(rewrite) = &mut self.rewrite else { return false };
 
-        // An ordinary rewrite is abandoned if the cleaner is paused or a repair is pending, but only while it has no
-        // disk request in flight.
+        // An ordinary rewrite is abandoned if the cleaner is paused or a repair is pending, but not while the rewrite
+        // has a disk request in flight.
         let is_repair = rewrite.repair_counts().is_some();
         let must_yield = self.is_paused || cx.damage.needs_rewrite().is_some();
         if must_yield && !is_repair && rewrite.can_continue() {
@@ -333,7 +334,8 @@ impl Cleaner {
             let old = cx.take_segment(indexes.start);
             old_bytes += old.written_bytes();
             if old.sequence == new.sequence {
-                // The rename has already replaced this file.
+                // The rename has already replaced this old segment's file with the new one, so the old file only has to
+                // be closed.
                 cx.common.request(cx.io, Purpose::Close, DiskRequest::Close { file: old.file });
             } else {
                 self.remove(cx, &old);

@@ -17,8 +17,8 @@ use crate::step::Body;
 use crate::store::segment::{ActiveSegment, Indexed};
 use crate::write::write_group::OpenWriteGroup;
 
-/// Size of the write groups in a rewritten segment, in bytes. A producer's write may have to wait for one of these
-/// writes, which takes 0.2 ms at 1.3 GB/s.
+/// Size of the write groups in a rewritten segment, in bytes. A producer's write may have to wait for the write of one
+/// such group, which takes 0.2 ms at 1.3 GB/s.
 const WRITE_GROUP_BYTES: usize = 256 << 10;
 
 /// Blocks waiting to be written. They hold a reference to their buffer pool slot.
@@ -87,7 +87,8 @@ impl Output {
         self.put(memory, header, body);
     }
 
-    /// Each epoch gets its own gap, so that a follower learns the complete epoch list.
+    /// Writes gap entries for the omitted LSNs below `end`. Each epoch gets its own gap, so that a follower learns the
+    /// complete epoch list.
     fn put_gaps(&mut self, memory: &mut dyn Memory, end: Lsn) {
         assert!(self.next <= end);
         while self.next < end {

@@ -54,9 +54,9 @@ pub fn choose_run(
     let mut joins = |next: &Candidate| {
         // Decides whether an adjacent segment joins the run, and if so adds it to the totals.
         //
-        // A segment that is not due can join in two cases. Either it is tiny, or it is small and adds little to the
-        // cost: the run already copies a fair amount of data, and would still free three quarters of its files' total
-        // size.
+        // A segment that is not due can join in two cases. A tiny segment may always join. A small segment may join if
+        // it adds little to the cost, which means that the run already copies a fair amount of data and would still
+        // free three quarters of the total size of the run's files.
         let is_paid_for = kept > tiny_bytes / 4
             && next.file_bytes <= segment_bytes / 4
             && 4 * (kept + next.kept_bytes) <= total + next.file_bytes;

@@ -22,8 +22,8 @@ pub struct Removals {
 struct Removal {
     spare: Spare,
     is_reused: bool,
-    /// Whether recovery found the segment to be obsolete, because another segment's header says that its entries were
-    /// truncated or replaced. That other file's directory entry may not be durable yet.
+    /// Whether recovery found the segment to be obsolete, because another segment's header says that this segment's
+    /// entries were truncated or replaced. That other file's directory entry may not be durable yet.
     is_void: bool,
 }
 
@@ -36,7 +36,8 @@ impl Removals {
         self.queue.iter().map(|removal| removal.spare.file_bytes).sum()
     }
 
-    /// `is_reused` means that the file is worth keeping for reuse, until `kept_until`.
+    /// Queues a segment's file for removal. If `is_reused` is set, the file is instead kept as a spare until
+    /// `kept_until`.
     pub fn push(&mut self, sealed: &SealedSegment, is_reused: bool, kept_until: Monotonic) {
         let SealedSegment { sequence, file, file_bytes, is_unused: is_void, .. } = *sealed;
         let spare = Spare {

@@ -49,7 +49,7 @@ pub struct Rewrite {
     source: Source,
     /// Sequence number of the last segment whose footer the first pass has requested.
     mapped: Option<u64>,
-    /// The buffer for that footer.
+    /// The buffer for the footer that the first pass has requested.
     footer_slot: Option<Slot>,
     output: Output,
     unflushed_bytes: u32,
@@ -156,7 +156,7 @@ impl Run {
 }
 
 impl Rewrite {
-    /// `indexes` selects the run among the sealed segments. The latest lane checkpoint must be committed.
+    /// Prepares a rewrite of the sealed segments at `indexes`. The latest lane checkpoint must be committed.
     pub fn new(cx: &mut RewriteContext<'_, '_>, indexes: Range<usize>, cleanable_end: Lsn) -> Self {
         let file = cx.io.ops.next_file(cx.common.config.owner);
         let nonce = cx.common.segment_nonces.draw();
@@ -197,7 +197,7 @@ impl Rewrite {
         Self { repair: Some(RepairCounts::default()), ..self }
     }
 
-    /// Returns `None` if the rewrite is not a repair.
+    /// Returns the counters of a repair, or `None` if the rewrite is not a repair.
     pub fn repair_counts(&self) -> Option<RepairCounts> {
         self.repair
     }
@@ -217,7 +217,7 @@ impl Rewrite {
         self.stage
     }
 
-    /// Whether the rewrite is ready for its next step, apart from throttling.
+    /// Whether the rewrite could take its next step now, if it were not throttled.
     pub fn can_continue(&self) -> bool {
         self.wait == Wait::Nothing && !matches!(self.stage, Stage::Done | Stage::Discarded)
     }
@@ -279,7 +279,7 @@ impl Rewrite {
             }
             cx.io.memory.release(slot);
         }
-        // Each segment's footer is requested only once. The next call finds it in `footer_slot`.
+        // Each segment's footer is requested only once. The next call finds the footer in `footer_slot`.
         if self.mapped.replace(sealed.sequence) == Some(sealed.sequence) {
             return None;
         }

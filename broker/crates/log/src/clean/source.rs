@@ -67,7 +67,7 @@ enum Pass {
 enum Fate {
     Dropped,
     Kept,
-    /// The batch survives with this body, which has fewer records.
+    /// The batch survives, but with fewer records. The value is its new body.
     Thinned(Vec<u8>),
     /// The helper thread must first remove the batch's superseded records.
     Undecided,
@@ -130,7 +130,7 @@ impl Source {
         self.copies.insert(lsn, entry);
     }
 
-    /// Another replica's entry for this LSN. The caller owns its slot.
+    /// Returns the entry that another replica has sent for this LSN. The caller owns the entry's buffer slot.
     pub fn copy_at(&self, memory: &mut dyn Memory, lsn: Lsn) -> Option<Piece> {
         let entry = self.copies.get(&lsn)?;
         let slot = memory.allocate(entry.len());
@@ -194,8 +194,8 @@ impl Source {
             }
         }
 
-        // The first pass records where the surviving entries are, and skips the stretches in which the index shows
-        // none.
+        // The first pass records where the surviving entries are, and skips the stretches that have no live batch
+        // according to the index.
         self.read_end = range.start;
         if let Pass::First { live_map, surviving } = &mut self.pass {
             surviving.extend(survivors);
@@ -219,7 +219,7 @@ impl Source {
 
     fn fate(&mut self, cx: &RewriteContext<'_, '_>, header: &EntryHeader, body: &[u8]) -> Fate {
         match header.kind {
-            // The output makes its own checkpoint and gaps.
+            // Local entries are dropped, because the new segment gets a checkpoint of its own.
             _ if header.is_local() => return Fate::Dropped,
             EntryKind::Gap => return Fate::Dropped,
             // No lane checkpoint covers this entry yet, so a replica may still need it.

@@ -13,7 +13,8 @@ pub fn live_bytes(partition: &Partition, segments: &Segments, compactor: &Compac
         return 0;
     }
 
-    // The partition's own count of expired bytes covers only the sealed segments.
+    // The partition's own count of expired bytes covers only the sealed segments, so the active segment is handled
+    // separately.
     let active = segments.active().and_then(|active| active.active_part(partition));
     let expired_in_active = active
         .map_or(0, |part| partition.expired_share(part.first_offset..part.next_offset, part.bytes));

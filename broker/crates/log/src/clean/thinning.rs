@@ -33,7 +33,7 @@ pub enum Thinned {
     Changed { body: Vec<u8>, removed: u64 },
 }
 
-/// The input of a task.
+/// A batch that a task on the helper thread has to re-encode.
 pub struct CostlyBatch {
     header: EntryHeader,
     body: Vec<u8>,
@@ -49,7 +49,8 @@ impl Thinner {
         self.pending.is_some()
     }
 
-    /// Returns `None` if the batch needs [`Self::offload`].
+    /// Removes the superseded records from a batch. Returns `None` if the batch is too costly to process in this step,
+    /// and must be passed to [`Self::offload`].
     pub fn thin(
         &mut self,
         header: &EntryHeader,
@@ -87,7 +88,7 @@ impl Thinner {
 }
 
 impl CostlyBatch {
-    /// Returns `None` if the batch does not need a task.
+    /// Copies a batch for a task on the helper thread. Returns `None` if the batch does not need a task.
     pub fn copy(header: EntryHeader, body: &[u8], superseded: &RoaringTreemap) -> Option<Self> {
         let superseded = is_costly(body).then(|| superseded_in(&header, superseded))?;
         (!superseded.is_empty()).then(|| Self { header, body: body.to_vec(), superseded })

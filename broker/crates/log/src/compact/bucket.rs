@@ -24,7 +24,7 @@ pub struct BucketNeeds {
 
 impl BucketNeeds {
     /// Whether the bucket has records of this transaction but not yet its marker. The aborted range is added to a
-    /// catalog along with the marker.
+    /// catalog only when the marker is uploaded.
     pub fn needs_range(&self, range: &StoredRange) -> bool {
         let end =
             self.image.as_ref().map_or(Offset(0), |image| image.partition(range.partition).end);

@@ -48,8 +48,8 @@ impl CyclePlanner<'_> {
     pub fn next_compaction_offsets(&self, partitions: &Partitions) -> Vec<CompactionOffset> {
         let Tail { housekeeping, transactions, .. } = self.tail;
         let mut ids: BTreeSet<_> = self.compactor.partitions.keys().copied().collect();
-        // A partition that is no longer compacted keeps its compaction offset. Without it, reads would mistake the holes
-        // in its offsets for corruption.
+        // A partition that is no longer compacted keeps its compaction offset. Otherwise reads would mistake the holes
+        // in the partition's offsets for corruption.
         ids.extend(
             housekeeping
                 .compactions
@@ -91,8 +91,8 @@ impl CyclePlanner<'_> {
                     self.plan_without_keys(&mut compaction_offset, partition, progress)
                 }
             },
-            // A purge is running, but the compactor does not track this partition yet. It will start to in one of its
-            // next ticks.
+            // A purge is running, but the compactor does not track this partition yet. Wait, because the compactor will
+            // start tracking the partition in one of the next ticks.
             None if matches!(compaction_offset.tombstones, Tombstones::Purging { .. }) => {}
             None => self.plan_aborted(&mut compaction_offset, partition),
         }
@@ -131,8 +131,8 @@ impl CyclePlanner<'_> {
             }
             Tombstones::Purging { end, cycle } if self.purged_everywhere(progress) >= cycle => {
                 compaction_offset.tombstones = Tombstones::InGrace { end, since: self.time };
-                // Clear `strict_cycle` only if it belongs to this purge. A later cycle may have set it for a different
-                // reason.
+                // Clear `strict_cycle` only if this purge set it. A later cycle may have overwritten the field for a
+                // different reason.
                 if compaction_offset.strict_cycle == cycle {
                     compaction_offset.strict_cycle = 0;
                 }
@@ -172,7 +172,8 @@ impl CyclePlanner<'_> {
         }
     }
 
-    /// Without keys there are no tombstones, so a purge needs no grace period.
+    /// Plans the next cycle for a partition that is not compacted by key. Such a partition has no tombstones, so a
+    /// purge needs no grace period.
     fn plan_without_keys(
         &self,
         compaction_offset: &mut CompactionOffset,

@@ -15,9 +15,9 @@ pub struct Digest {
 #[derive(Debug)]
 struct Listed {
     offset_delta: u32,
-    /// Position in `keys`.
+    /// Position of the record's key in `keys`.
     key: Option<Range<u32>>,
-    /// The approximate uncompressed size.
+    /// The record's approximate uncompressed size.
     weight: u32,
     is_tombstone: bool,
 }
@@ -32,7 +32,7 @@ pub struct DigestRecord<'a> {
 }
 
 impl Digest {
-    /// The digest is empty if the batch cannot be decoded or exceeds the effort budget.
+    /// Decodes a batch into a digest. The digest is empty if the batch cannot be decoded or exceeds the effort budget.
     pub fn of(codec: &mut Codec, body: &[u8], effort: &mut Effort) -> Self {
         let plain = codec.open(body, effort).unwrap_or_default();
         let Ok(batch) = BatchView::check_header(&plain) else { return Self::default() };

@@ -25,7 +25,7 @@ pub struct Version {
     pub offset: u64,
     /// First LSN of the record's segment.
     pub segment: Lsn,
-    /// The record's share of its stored batch.
+    /// The record's share of its batch's size on disk, in bytes.
     pub bytes: u32,
     pub is_tombstone: bool,
     /// Whether an older record with this key is still on this replica's disk.
@@ -33,7 +33,7 @@ pub struct Version {
 }
 
 impl KeyTable {
-    /// Inserts a record, and returns the one that it supersedes.
+    /// Inserts a record, and returns the older record with the same key, which is now superseded.
     pub fn insert(&mut self, key: &[u8], version: Version, bytes_max: usize) -> Option<Version> {
         // Another pass is responsible for this key.
         if key < &*self.first || self.end.as_deref().is_some_and(|end| key >= end) {

@@ -43,7 +43,8 @@ use crate::store::segment::SealedSegment;
 pub struct Compactor {
     partitions: BTreeMap<PartitionId, Progress>,
     scan: Option<Box<Scan>>,
-    /// Totals over all partitions as of the last tick, keyed by the segment's first LSN.
+    /// The superseded records in each segment, summed over all partitions at the last tick. The key is the segment's
+    /// first LSN.
     by_segment: BTreeMap<Lsn, Superseded>,
     /// Strict rewrites are held back until all compaction cycles up to this one have been scanned, so that one rewrite
     /// of a segment serves many partitions.
@@ -56,7 +57,7 @@ pub struct Compactor {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Superseded {
     pub bytes: u64,
-    /// Whether some of them belong to a strict compaction cycle.
+    /// Whether any of the superseded records belong to a strict compaction cycle.
     pub is_strict: bool,
 }
 
@@ -248,7 +249,7 @@ impl Compactor {
         }
 
         // A cycle that should share the rewrite has not been scanned yet. Hide the strict flags from the cleaner for
-        // this tick: `sum_by_segment` sets them again at the next one.
+        // this tick: `sum_by_segment` sets the flags again at the next tick.
         if due_cycle.is_some_and(|cycle| cycle <= self.gathered_cycle) {
             for sum in self.by_segment.values_mut() {
                 sum.is_strict = false;

@@ -22,12 +22,12 @@ const COOLDOWN_TICKS: u64 = 10;
 #[derive(Debug)]
 pub struct Progress {
     policy: Thinning,
-    /// Jobs that the leader has listed as removed since its last compaction cycle.
+    /// Number of jobs that the leader has listed as removed since it started the last compaction cycle.
     removed_jobs: u64,
     scanned_cycle: u64,
     /// The latest compaction cycle whose superseded records have all been removed from this disk.
     purged_cycle: u64,
-    /// The result of the last scan, minus the records removed since.
+    /// The result of the last scan, minus the records that the cleaner has removed since then.
     scan_result: ScanResult,
     /// Earliest time for the next cycle, unless `max.compaction.lag.ms` forces one.
     cooldown_end: Monotonic,
@@ -87,8 +87,8 @@ impl Progress {
     }
 
     pub fn is_scan_due(&self, compaction_offset: &CompactionOffset, now: Monotonic) -> bool {
-        // Do not scan while a purge is waiting for its rewrites. Each scan would give it more records to remove, so it
-        // might never finish.
+        // Do not scan while a purge is waiting for its rewrites. Each scan would find more records for the purge to
+        // remove, so the purge might never finish.
         self.scanned_cycle < compaction_offset.cycle
             && !self.is_purging(compaction_offset)
             && now >= self.retry_at
@@ -112,8 +112,7 @@ impl Progress {
         self.scan_result = scan_result;
         self.scanned_cycle = cycle;
 
-        // Wait at least as long as the scan took, so that even a large partition is being scanned at most half of the
-        // time.
+        // Wait at least as long as the scan took, so that even a large partition is scanned at most half of the time.
         let duration_ns = now.0.saturating_sub(began_at.0);
         self.cooldown_end = now + Nanos(cooldown.0.max(duration_ns));
     }
@@ -180,7 +179,8 @@ impl Progress {
         let Compaction { lag_ms_min, lag_ms_max, dirty_permille_min, .. } = policy;
         let has_new = stable_end > self.scan_result.end;
 
-        // The other half of the time is left for the scan and the rewrites.
+        // A cycle starts after half of `max.compaction.lag.ms`, which leaves the other half for the scan and the
+        // rewrites.
         let is_overdue =
             lag_ms_max.is_some_and(|max| since_last_ms >= max.saturating_sub(lag_ms_min) / 2);
         if is_overdue && (has_new || self.superseded_bytes() > 0) {

@@ -65,10 +65,10 @@ pub struct Scan {
 #[derive(Debug)]
 struct OpenBatch {
     header: EntryHeader,
-    /// First LSN of its segment.
+    /// First LSN of the segment that contains the batch.
     segment: Lsn,
     digest: Digest,
-    /// Present until the helper thread has computed the digest.
+    /// The pending result while the helper thread computes the batch's digest.
     offloaded: Option<Pending<Digest>>,
 }
 
@@ -80,7 +80,8 @@ enum Goal {
     ListOfJobs { removed: OffsetSet, end: Option<Offset> },
     /// Follows `ListOfJobs`: finds the records with the listed offsets.
     RemovedJobs(OffsetSet),
-    /// Reads only these ranges, sorted in descending order. `None` until the first read.
+    /// Finds the aborted records in these offset ranges, which are sorted in descending order. The list is `None` until
+    /// the first read.
     AbortedRecords(Option<Vec<Range<Offset>>>),
 }
 
@@ -92,7 +93,7 @@ enum ScanState {
     Failed,
 }
 
-/// A successful scan.
+/// The outcome of a scan that has finished successfully.
 pub struct Scanned {
     pub cycle: u64,
     pub began_at: Monotonic,
@@ -217,7 +218,7 @@ impl Scan {
         let Some(at) = cx.partitions.find_existing(partition, 0) else {
             return match self.goal {
                 // A topic that has never had a queue has no state partition, and so no removed jobs. Continue anyway,
-                // because it may have aborted records.
+                // because the partition may have aborted records.
                 Goal::ListOfJobs { .. } => self.end_pass(),
                 _ => self.state = ScanState::Failed,
             };
@@ -228,7 +229,7 @@ impl Scan {
             && self.next < bounds.log_start
         {
             // The records that the scan has not read yet were replaced by a snapshot of the queue state. That snapshot
-            // ends after `end`, so take the high watermark again.
+            // ends after `end`, so clear `end`, which makes the scan read up to the current high watermark.
             *end = None;
         }
         self.next = self.next.max(cx.partitions.list[at as usize].disk_start());
@@ -270,8 +271,8 @@ impl Scan {
             Read::Ready { .. } | Read::Loading(_) | Read::Busy => {}
             Read::Waiting(read) => self.state = ScanState::Reading(read),
             Read::MarkedLost { to, .. } => self.next = to,
-            // Only a single-replica lane skips corrupt records. In a replicated lane a repair brings them back, so the
-            // scan must not miss them, and fails instead.
+            // Only a single-replica lane skips corrupt records. In a replicated lane the scan fails instead, because a
+            // repair will bring the records back and the scan must not miss them.
             Read::Corrupt { to, .. } if !cx.common.config.replicated => self.next = to,
             _ => self.state = ScanState::Failed,
         }
@@ -358,8 +359,9 @@ impl Scan {
             return None;
         }
         let is_aborted = is_aborted && !is_planted(Bug::AbortedRecordSupersedes);
-        // An aborted batch is removed as a whole. An empty one has nothing left to remove: the cleaner keeps the last
-        // batch below a compaction offset even if it has no records.
+        // An aborted batch is removed as a whole. An empty batch is skipped because it has nothing left to remove.
+        // Empty batches exist because the cleaner keeps the last batch below a compaction offset even if that batch has
+        // no records.
         if is_aborted && BatchHeader::decode(body).is_ok_and(|batch| batch.record_count > 0) {
             self.scan_result.remove_batch(header, segment);
             return None;
@@ -459,8 +461,8 @@ impl Scan {
         }
 
         for version in std::iter::from_fn(|| self.keys.pop()).take(KEYS_PER_STEP) {
-            // A tombstone is removed after its grace period, and never while this disk still has a value that it
-            // deletes.
+            // A tombstone is removed after its grace period, and never while this disk still has an older value for the
+            // tombstone's key.
             if version.is_tombstone
                 && version.offset < self.compaction_offset.tombstone_end
                 && !version.has_older

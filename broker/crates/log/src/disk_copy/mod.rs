@@ -65,7 +65,7 @@ enum Stage {
 #[derive(Clone, Copy, Debug)]
 struct Target {
     nonce: u64,
-    /// Position in the file up to which the segment is copied.
+    /// File position up to which the segment has been copied.
     end: u64,
 }
 
@@ -77,7 +77,8 @@ pub struct DiskCopy {
     script: Vec<DiskRequest>,
     /// The disk request in flight.
     request: Option<DiskRequest>,
-    /// The open file in the target directory, with its segment's sequence number. The manifest file has none.
+    /// The open file in the target directory, with its segment's sequence number. The number is `None` for the manifest
+    /// file.
     open: Option<(FileId, Option<u64>)>,
     targets: BTreeMap<u64, Target>,
     /// The manifest to write next.
@@ -85,15 +86,15 @@ pub struct DiskCopy {
 
     /// Size of the next file to create, which the free space check must allow for.
     needed_bytes: u64,
-    /// Bytes that the rate limit still allows. `allow` adds to it, and it goes negative if a piece is larger than what
-    /// was left.
+    /// Bytes that the rate limit still allows. `allow` increases the value. It goes negative if a piece is larger than
+    /// what was left.
     allowance: i64,
     copied_bytes: u64,
     left_bytes: u64,
 }
 
 impl DiskCopy {
-    /// `epoch` is the lane's current epoch.
+    /// Starts copying the log to the directory `to`. `epoch` is the lane's current epoch.
     pub fn new(to: DirectoryId, epoch: Epoch, common: &Common, io: &mut Io<'_>) -> Self {
         let lane = common.config.lane;
         let file = io.ops.next_file(common.config.owner);
@@ -313,7 +314,7 @@ impl DiskCopy {
         );
     }
 
-    /// Plans the next step in copying `sources`. Returns false if they are fully copied so far.
+    /// Plans the next step in copying `sources`. Returns false if everything that they contain so far has been copied.
     fn plan_segments(&mut self, common: &Common, io: &mut Io<'_>, sources: &[Source]) -> bool {
         // A rewritten segment keeps its sequence number, so only the nonce shows whether a copy still matches its
         // source.
@@ -348,7 +349,7 @@ impl DiskCopy {
             (Some((file, _)), ..) => {
                 self.plan([DiskRequest::Flush { file }, DiskRequest::Close { file }])
             }
-            // The cleaner has dropped or rewritten the segment.
+            // The cleaner has dropped or rewritten the source segment, so its copy is outdated.
             (None, Some(sequence), _) => {
                 self.targets.remove(&sequence);
                 self.plan([DiskRequest::Remove { path: self.path(common, sequence) }]);

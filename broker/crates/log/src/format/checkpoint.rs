@@ -22,11 +22,11 @@ use super::transactions::TransactionsImage;
 use super::{EPOCH_END, POSITION_MAX, u32_at};
 
 const VERSION: u32 = 5;
-/// A lane that has had transactions writes this version.
+/// The version that a lane writes once it has had transactions.
 const VERSION_WITH_TRANSACTIONS: u32 = 6;
-/// A lane that has recorded the owner of a producer or transaction writes this version.
+/// The version that a lane writes once it has recorded the owner of a producer or transaction.
 const VERSION_WITH_OWNERS: u32 = 7;
-/// A lane that has had tiered storage writes this version.
+/// The version that a lane writes once it has had tiered storage.
 const VERSION_WITH_TIER: u32 = 8;
 /// Upper bounds on the body size in bytes: the fixed part, per partition, and per epoch.
 pub const CHECKPOINT_FIXED_BYTES: usize = 136;
@@ -53,7 +53,7 @@ impl PartitionImage {
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EpochImage {
     pub epoch: u64,
-    /// LSN of its first entry.
+    /// LSN of the epoch's first entry.
     pub first_lsn: u64,
 }
 

@@ -28,16 +28,16 @@ pub const FOOTER_BYTES_MAX: u64 = 16 << 20;
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexPartition {
     pub partition: u32,
-    /// Index of its first index entry in `SegmentIndex::index_entries`.
+    /// Position of the partition's first index entry in `SegmentIndex::index_entries`.
     pub index_entry_first: u32,
     pub index_entry_count: u32,
     pub first_offset: u64,
     pub next_offset: u64,
-    /// Stored bytes of its entries.
+    /// Total size of the partition's entries in the segment, in bytes.
     pub bytes: u64,
     /// Latest append time, in ms since the Unix epoch.
     pub time_max: i64,
-    /// Highest timestamp of its records, or `i64::MIN` if there is none.
+    /// Highest timestamp of the partition's records in the segment, or `i64::MIN` if no record has one.
     pub timestamp_max: i64,
 }
 
@@ -48,11 +48,12 @@ pub struct IndexEntry {
     pub lsn: u64,
     /// File position of the first batch's entry header.
     pub position: u32,
-    /// Bytes from there to the end of the last batch.
+    /// Number of bytes from `position` to the end of the last batch.
     pub length: u32,
-    /// Latest append time of the partition's batches from here up to its next index entry, in ms since the Unix epoch.
+    /// Latest append time of the partition's batches between this index entry and the next one, in ms since the Unix
+    /// epoch.
     pub time: i64,
-    /// Highest timestamp of the records in these batches, or `i64::MIN` if there is none.
+    /// Highest record timestamp in the batches that this index entry covers, or `i64::MIN` if there is none.
     pub timestamp_max: i64,
 }
 
@@ -82,11 +83,11 @@ pub struct SegmentIndex {
     pub write_groups_end: u64,
     /// The LSN after the last entry that is replayed to the shard, or 0 if there is none.
     pub replay_end: u64,
-    /// Sorted by partition.
+    /// The partitions with data in the segment, sorted by partition id.
     pub partitions: Vec<IndexPartition>,
-    /// Grouped by partition, in offset order. Empty in the serialized form.
+    /// The index entries, grouped by partition and then in offset order. The list is empty in the serialized form.
     pub index_entries: Vec<IndexEntry>,
-    /// All partitions of the lane when the segment was sealed.
+    /// The state of all of the lane's partitions when the segment was sealed.
     pub states: Vec<PartitionImage>,
     /// All epochs of the log so far.
     pub epochs: Vec<EpochImage>,
@@ -103,7 +104,8 @@ impl SegmentIndex {
         self.index_entries.get(first..first + partition.index_entry_count as usize).unwrap_or(&[])
     }
 
-    /// Checks the relationships between fields, which bytecheck cannot. The footer has `index_entry_count` index entries.
+    /// Checks the relationships between fields, which bytecheck cannot verify. `index_entry_count` is the number of
+    /// index entries in the footer.
     fn is_sane(&self, file_bytes: u64, index_entry_count: usize) -> bool {
         let sorted = self.partitions.is_sorted_by(|a, b| a.partition < b.partition);
         // Each partition's index entries must follow those of the previous partition.
@@ -178,7 +180,7 @@ impl Trailer {
         bytes
     }
 
-    /// The trailer at the end of a file's last block.
+    /// Decodes the trailer at the end of a file's last block.
     pub fn decode(block: &[u8], file_bytes: u64) -> Option<Self> {
         let bytes = block.last_chunk::<TRAILER_BYTES>()?;
         let intact = u64_at(bytes, 0) == MAGIC
@@ -233,8 +235,8 @@ pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<Segmen
     aligned.extend_from_slice(image);
     let index = rkyv::from_bytes::<SegmentIndex, rancor::Error>(&aligned).ok()?;
 
-    // There is one page per partition, plus one for lookups by LSN. Each ends with a seal, consisting of its number and
-    // checksum. All other bytes in the pages are index entries.
+    // There is one page per partition, plus one for lookups by LSN. Each page ends with a seal, which consists of the
+    // page's number and checksum. All other bytes in the pages are index entries.
     let seal_bytes = pages::start_of(index.partitions.len() + 1, 0);
     let index_entry_count =
         (trailer.pages_bytes as usize).checked_sub(seal_bytes)? / pages::INDEX_ENTRY_BYTES;

@@ -15,11 +15,11 @@ use super::tier::TierImage;
 pub struct HousekeepingImage {
     /// The LSN after the latest lane checkpoint, or 0 if there is none.
     pub checkpoint_end: u64,
-    /// Oldest first.
+    /// The recorded clock jumps, oldest first.
     pub clock_steps: Vec<ClockStep>,
-    /// Sorted by partition.
+    /// The compaction offsets, sorted by partition.
     pub compactions: Vec<CompactionOffset>,
-    /// `None` if the lane has never had a bucket.
+    /// The lane's tiered storage state, or `None` if the lane has never had a bucket.
     #[rkyv(with = rkyv::with::Skip)]
     pub tier: Option<Arc<TierImage>>,
 }
@@ -27,7 +27,7 @@ pub struct HousekeepingImage {
 /// A jump in the append times, caused by a change to the leader's clock.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ClockStep {
-    /// First entry with the new time.
+    /// LSN of the first entry that has the new time.
     pub lsn: u64,
     /// The new time, in ms since the Unix epoch.
     pub time: i64,
@@ -67,7 +67,8 @@ pub enum Tombstones {
 }
 
 impl HousekeepingImage {
-    /// LSN of the latest lane checkpoint. It covers all entries below it, so only those may be replaced by gaps.
+    /// LSN of the latest lane checkpoint. The checkpoint captures the effects of all earlier entries, so only those
+    /// entries may be replaced by gaps.
     pub fn cleanable_end(&self) -> Lsn {
         Lsn(self.checkpoint_end.saturating_sub(1))
     }

@@ -31,7 +31,7 @@ pub fn split_first(bodies: &[u8]) -> (&[u8], &[u8]) {
     bodies.split_at_checked(body_bytes(count as usize)).unwrap_or((bodies, &[]))
 }
 
-/// Returns `None` if the checksum, the count or an offset is invalid.
+/// Decodes the new log start offsets. Returns `None` if the checksum, the count or an offset is invalid.
 pub fn decode(body: &[u8]) -> Option<impl Iterator<Item = (PartitionId, Offset)>> {
     if body.len() < 8 || !is_body_intact(body) {
         return None;

@@ -18,7 +18,7 @@ const MAGIC: u64 = u64::from_le_bytes(*b"CRLGMNFT");
 const VERSION: u32 = 1;
 const RANGES_START: usize = 80;
 const RANGE_BYTES: usize = 16;
-/// Release 0.5.0 writes zeros here, and ignores the field.
+/// Byte position of the scrub position field. Release 0.5.0 writes zeros here, and ignores the field.
 const SCRUB_POSITION_AT: usize = 496;
 const CRC_COVERED_BYTES: usize = 508;
 const RANGES_MAX: usize = (SCRUB_POSITION_AT - RANGES_START) / RANGE_BYTES;
@@ -26,19 +26,19 @@ const RANGES_MAX: usize = (SCRUB_POSITION_AT - RANGES_START) / RANGE_BYTES;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Manifest {
     /// Every entry below this LSN was durable when the manifest was written. A segment newer than all the listed ones
-    /// may have truncated some of them since.
+    /// may have truncated some of those entries since then.
     pub durable_end: Lsn,
-    /// The replica's vote has promised at least this epoch. 0 in a single-replica lane.
+    /// The replica's vote has promised at least this epoch. The value is 0 in a single-replica lane.
     pub promised: Epoch,
     /// An epoch that the log has reached. In a replicated lane, this is the accepted epoch.
     pub accepted: Epoch,
-    /// If a single-replica lane has lost entries and continued anyway, the lost entries are below this LSN. 0 if that
-    /// never happened, and in replicated lanes.
+    /// If a single-replica lane has lost entries and continued anyway, the lost entries are below this LSN. The value
+    /// is 0 if that has never happened, and is always 0 in a replicated lane.
     pub lost_end: Lsn,
     /// LSN of the first entry in the listed segments.
     pub first_lsn: Lsn,
-    /// Sum of the listed segments' rewrite counts. If the files add up to less, one of them is a stale copy from before
-    /// a rewrite.
+    /// Sum of the listed segments' rewrite counts. If the counts in the segment files add up to less, one of the files
+    /// is a stale copy from before a rewrite.
     pub rewrites: u64,
     /// LSN of the next entry that the scrub reads. `None` between two passes.
     pub scrub_position: Option<Lsn>,
@@ -57,7 +57,7 @@ impl Manifest {
     /// Stores the segments' sequence numbers, which must be ascending, as ranges.
     ///
     /// Each startup skips a number and so begins a new range. If there are too many ranges, those just after the oldest
-    /// one are omitted. The loss of an omitted segment is still detected, as a gap in the LSNs.
+    /// one are omitted. The loss of an omitted segment is still detected, because its LSNs are then missing.
     pub fn set_segments(&mut self, sequences: impl Iterator<Item = RangeInclusive<u64>>) {
         self.segments.clear();
         for range in sequences {
@@ -103,7 +103,7 @@ impl Manifest {
         missing
     }
 
-    /// Fills a block.
+    /// Encodes the manifest into one block.
     pub fn encode(&self, lane: LaneId, incarnation: Incarnation, block: &mut [u8]) {
         block.fill(0);
         put(block, 0, &MAGIC.to_le_bytes());
@@ -127,7 +127,7 @@ impl Manifest {
         put(block, CRC_COVERED_BYTES, &crc.to_le_bytes());
     }
 
-    /// Returns `None` if the block is damaged or belongs to another lane or broker.
+    /// Decodes a manifest. Returns `None` if the block is damaged or belongs to another lane or broker.
     pub fn decode(lane: LaneId, incarnation: Incarnation, block: &[u8]) -> Option<Self> {
         let is_ours = block.len() >= CRC_COVERED_BYTES + 4
             && u64_at(block, 0) == MAGIC

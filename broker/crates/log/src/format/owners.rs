@@ -27,7 +27,7 @@ pub const OWNER_INDEX_BYTES: usize = size_of::<u16>();
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OwnerList {
     accounts: Vec<Account>,
-    /// Positions in `accounts`.
+    /// For each item, the position of its owner in `accounts`.
     indexes: Vec<u16>,
 }
 
@@ -57,8 +57,8 @@ pub struct OwnersImage {
     pub transactions: OwnerList,
 }
 
-/// Upper bound for an encoded account, in bytes. [`OWNERS_FIXED_BYTES`] includes
-/// `Account::Unknown`.
+/// Upper bound on the size of an encoded account, in bytes. It is 0 for `Account::Unknown`, which is already counted in
+/// [`OWNERS_FIXED_BYTES`].
 pub fn name_bytes_bound(account: &Account) -> usize {
     const TAG_AND_ADDRESS_BYTES: usize = 32;
     match account {
@@ -75,7 +75,7 @@ impl OwnerList {
         let mut positions = BTreeMap::new();
         let mut previous = None;
         for owner in owners {
-            // Adjacent items usually have the same owner, which avoids the lookup.
+            // Adjacent items usually have the same owner, so check the previous item first to avoid a lookup.
             let index = match previous {
                 Some((account, index)) if account == owner => index,
                 _ => *positions.entry(owner).or_insert_with(|| {

@@ -14,7 +14,7 @@ use super::footer::{IndexEntry, SegmentIndex};
 use super::{put, u32_at, u64_at};
 
 pub const INDEX_ENTRY_BYTES: usize = 40;
-/// Bytes after a page's index entries.
+/// Size of the seal (page number and checksum) that follows a page's index entries, in bytes.
 pub const SEAL_BYTES: usize = 8;
 /// The lane page holds the first index entry from each file region of this size.
 pub const LANE_INDEX_ENTRY_EVERY_BYTES: u64 = 32 << 10;
@@ -95,7 +95,7 @@ pub fn encode(index: &SegmentIndex, nonce: u64) -> Vec<u8> {
     bytes
 }
 
-/// True if these bytes are the page with this number, in the segment with this nonce and end.
+/// True if these bytes are the page with this number, in the segment with this nonce and `write_groups_end`.
 pub fn is_intact(page: &[u8], nonce: u64, number: usize, write_groups_end: u64) -> bool {
     let (index_entries, stored_seal) = page.as_chunks::<INDEX_ENTRY_BYTES>();
     stored_seal == seal(index_entries.as_flattened(), nonce, number)

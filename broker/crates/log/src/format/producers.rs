@@ -22,7 +22,7 @@ use super::{EPOCH_END, POSITION_MAX};
 
 /// Number of batches remembered per producer and partition. A producer may have this many in flight.
 pub const REMEMBERED: usize = 5;
-/// Ranges in one [`ForgottenImage`].
+/// Maximum number of id ranges in one [`ForgottenImage`].
 pub const FORGOTTEN_RANGES_MAX: usize = 32;
 
 /// Upper bounds on the packed size of a producer entry with its latest batch, and of each older batch.
@@ -56,7 +56,7 @@ struct OlderBatch {
     offsets: u32,
     lsns: u32,
     epochs: u32,
-    /// Negative if a clock was set back.
+    /// Difference between the append times of the two batches. It is negative if a clock was set back.
     time_ms: i32,
     sequences: u32,
     record_count: u32,
@@ -64,7 +64,8 @@ struct OlderBatch {
 }
 
 impl OlderBatch {
-    /// Returns `None` if the batches are billions of entries or weeks apart. No producer retries for that long.
+    /// Computes the deltas between two batches. Returns `None` if the batches are billions of entries or weeks apart,
+    /// because no producer retries for that long.
     #[inline]
     fn between(older: &KnownBatch, newer: &KnownBatch) -> Option<Self> {
         let distance = |from: u64, to: u64| u32::try_from(to.wrapping_sub(from)).ok();
@@ -99,7 +100,7 @@ pub struct Pair {
     pub producer: ProducerId,
     pub epoch: u16,
     latest: KnownBatch,
-    /// Newest first.
+    /// The producer's earlier batches, newest first.
     older: [OlderBatch; REMEMBERED - 1],
     older_count: u8,
 }
@@ -261,7 +262,7 @@ pub struct ProducersImage {
     time_base: i64,
     /// Packed producer entries, longest idle first.
     pairs: Vec<u8>,
-    /// Stored in a separate section.
+    /// The owners of the producer entries. They are stored in a separate section of the checkpoint.
     #[rkyv(with = rkyv::with::Skip)]
     pub owners: ProducerOwners,
 }

@@ -31,14 +31,14 @@ pub struct SegmentHeader {
     pub is_from_snapshot: bool,
     /// Every entry below this LSN was durable on this broker when the header was written.
     pub durable_end: Lsn,
-    /// Epoch of the log at that time. In a replicated lane, the accepted epoch.
+    /// The log's epoch when the header was written. In a replicated lane, this is the accepted epoch.
     pub epoch: Epoch,
     /// Set if this replica may have acknowledged entries that it can no longer read, and that have not been replaced
     /// yet. The value is an upper bound on the position of those entries.
     pub unreplaced: Option<Position>,
     pub file_bytes: u64,
-    /// Set if the cleaner wrote this segment. It replaces the segments from its own sequence number through this one,
-    /// inclusive.
+    /// Set if the cleaner wrote this segment. The segment then replaces all segments from its own sequence number up to
+    /// and including this value.
     pub replaces_through: Option<u64>,
     /// Number of rewrites that led to this segment, including those of all the segments it replaces.
     pub rewrites: u32,

@@ -17,8 +17,8 @@ use corelog_remote_log::{LaneFolder, Lineage, ObjectRef, SkippedNumbers, Times};
 use super::POSITION_MAX;
 
 const FORMAT: u8 = 1;
-/// Upper bounds on the serialized size, in bytes. The fixed part includes the sections that a checkpoint with this
-/// state always has.
+/// Upper bounds on the serialized size, in bytes. The fixed part includes the other sections that are always present in
+/// a checkpoint with tiered storage state.
 const FIXED_BYTES: usize = 256;
 const PARTITION_BYTES: usize = 52;
 const SKIP_BYTES: usize = 16;
@@ -35,7 +35,7 @@ pub struct TierImage {
     pub chain: u64,
     /// Identifies the bucket that holds the objects.
     pub founder: ClusterId,
-    /// `None` until the first upload.
+    /// The lane's current root object, or `None` until the first upload.
     pub root: Option<ObjectRef>,
     /// All live batches below this LSN are uploaded and reachable from the root.
     pub uploaded_end: Lsn,
@@ -47,8 +47,8 @@ pub struct TierImage {
     /// The object numbers that the lane has skipped. Empty before cluster version 4.
     pub skipped: SkippedNumbers,
     /// Offset ranges that are missing from the remote log because the cleaner removed them before they were uploaded.
-    /// Each range falls between two packs, so a repair would otherwise mistake it for a lost pack. Maps the partition
-    /// and first offset to the end offset.
+    /// Each range falls between two packs, so without this list a repair would mistake the range for a lost pack. The
+    /// map goes from the partition and first offset to the end offset.
     pub holes: BTreeMap<(PartitionId, Offset), Offset>,
 }
 
@@ -62,7 +62,7 @@ pub struct Backup {
     /// Number of the last erasure completed in both the backup and the remote log, or 0 if there is none.
     pub erased: u64,
     pub bytes: u64,
-    /// The backup's size when it replaced the previous one, and when that happened.
+    /// The size of this backup when it replaced the previous backup, and the time of that replacement.
     pub renewed_bytes: u64,
     pub renewed_at: Wall,
 }
@@ -148,7 +148,7 @@ impl TierImage {
         self.root.map_or(0, |root| root.id.number)
     }
 
-    /// All offsets are 0 for a partition without records in the bucket.
+    /// Returns a partition's tiered storage state. All offsets are 0 if the partition has no records in the bucket.
     pub fn partition(&self, partition: PartitionId) -> TierPartition {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }

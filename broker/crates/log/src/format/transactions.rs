@@ -73,7 +73,7 @@ pub struct LaneTransaction {
     pub producer: ProducerEpoch,
     pub number: TransactionNumber,
     pub deadline: Wall,
-    /// `None` until the `End`.
+    /// The transaction's outcome, or `None` until its `End` entry.
     pub outcome: Option<TransactionOutcome>,
     /// The partitions in which the transaction has records but no marker yet, in ascending order. Each comes with the
     /// offset range from the transaction's first record to its last.
@@ -135,7 +135,7 @@ impl TransactionEntry {
 }
 
 impl TransactionsImage {
-    /// The owners of all items. [`Self::encode`] leaves them out, since a checkpoint has a section for them.
+    /// The owners of all items. [`Self::encode`] leaves them out, since a checkpoint has a separate section for owners.
     pub(super) fn owners(&self) -> OwnerList {
         let unfinished = self.unfinished.iter().map(|transaction| &transaction.owner);
         let aborted = self.aborted.iter().map(|range| &range.owner);
@@ -168,8 +168,8 @@ impl TransactionsImage {
     }
 }
 
-/// With [`skip`], leaves an owner out of this section. [`TransactionsImage::with_owners`] fills it
-/// in.
+/// Together with [`skip`], leaves an owner field out of this section. [`TransactionsImage::with_owners`] fills in the
+/// owner later.
 fn unknown(_: &mut Reader<'_>) -> Result<Account, DecodeError> {
     Ok(Account::Unknown)
 }

@@ -60,8 +60,8 @@ impl CheckpointHandler<'_> {
         let mut image = tail.checkpoint_image(partitions, producers);
         image.shift_times(step);
 
-        // A clock step is needed as long as records from before it exist. With tiered storage, keep all steps, because
-        // the bucket has records older than the first segment.
+        // A clock step is needed as long as there are records from before the jump. With tiered storage, keep all
+        // steps, because the bucket has records older than the first segment.
         if image.housekeeping.tier.is_none() {
             image.housekeeping.clock_steps.retain(|step| Lsn(step.lsn) > segments.first_lsn());
         }
@@ -73,7 +73,7 @@ impl CheckpointHandler<'_> {
     }
 
     /// Returns false if the previous checkpoint was rejected for lack of space and still would not fit. This avoids
-    /// building several megabytes of state for nothing.
+    /// serializing several megabytes of state in vain.
     fn may_have_room(&mut self, io: &mut Io<'_>) -> bool {
         self.schedule.refused_bytes.is_none_or(|bytes| self.make_room(io, bytes))
     }
@@ -150,8 +150,8 @@ impl CheckpointHandler<'_> {
     fn apply_decisions(&mut self, lsn: Lsn, image: CheckpointImage) {
         let Appender { tail, partitions, segments, .. } = &mut self.appender;
         self.schedule.on_checkpoint(lsn, segments.preparer.is_full());
-        // A checkpoint that ends a purge (the removal of aborted records from all replicas) omits
-        // their aborted ranges. Loading its transactions drops those ranges here too.
+        // A checkpoint that ends a purge (the removal of aborted records from all replicas) omits the aborted ranges of
+        // those records. Loading the checkpoint's transactions drops the ranges on this replica too.
         tail.transactions.load(&image.transactions);
         tail.housekeeping = image.housekeeping;
         self.starts.announce_local_starts(partitions, tail, lsn);

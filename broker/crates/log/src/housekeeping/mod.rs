@@ -56,7 +56,7 @@ impl CheckpointSchedule {
     }
 
     /// Whether group and queue batches have used so much of the disk reserve that a lane checkpoint is due. The cleaner
-    /// cannot remove them until a lane checkpoint follows them.
+    /// cannot remove those batches until a lane checkpoint has been appended after them.
     pub fn is_due_for_state(&self, sizes: &SegmentSizes<'_>) -> bool {
         self.uncovered_state_bytes >= sizes.state_bytes_per_checkpoint()
     }
@@ -66,7 +66,8 @@ impl CheckpointSchedule {
         self.awaited = is_disk_full.then_some(lsn);
     }
 
-    /// Called when all entries below `end` are committed. Returns whether the cleaner was waiting for one of them.
+    /// Called when all entries below `end` are committed. Returns whether the cleaner was waiting for one of those
+    /// entries.
     pub fn on_committed(&mut self, end: Lsn) -> bool {
         self.awaited.take_if(|lsn| *lsn < end).is_some()
     }

@@ -15,7 +15,7 @@ use crate::tier::{LogView, NextImage, Uploader, next_tier_image};
 
 pub struct Proposal {
     compaction_offsets: Vec<CompactionOffset>,
-    /// Includes the next tiering state.
+    /// The tiered storage inputs for compaction, which include the next tiering state.
     bucket: BucketNeeds,
     /// The lane's time, in ms since the Unix epoch.
     time: i64,

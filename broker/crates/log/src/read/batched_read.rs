@@ -30,7 +30,7 @@ use crate::store::segment::SealedSegment;
 /// Maximum number of disk requests in flight across a log's batched reads, although each read may always have one. The
 /// driver runs only 64 requests at a time, and writes must not have to queue behind reads.
 const REQUESTS_MAX: usize = 16;
-/// Bytes that a batched read may always have in flight, however little it requests.
+/// Bytes that a batched read may always have in flight, even if the reader asked for less.
 const WINDOW_BYTES_MIN: u64 = 128 << 10;
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub struct BatchedRead {
     segment: ReadableSegment,
     receiver: Receiver,
     requester: Requester,
-    /// Sorted by partition, without duplicates.
+    /// The requested ranges, sorted by partition and without duplicates.
     wants: Vec<Want>,
     limits: Limits,
     /// Bytes of the index pages that this read has to load from disk.
@@ -72,10 +72,10 @@ pub struct BatchedReadResult {
 #[derive(Debug)]
 enum Stage {
     Loading {
-        /// The index page for each requested range. Each holds its own reference to its slot, so the page stays valid
-        /// even if the page cache evicts it while other pages are still loading.
+        /// The index page for each requested range. Each piece holds its own reference to a buffer slot, so the page
+        /// stays valid even if the page cache evicts it while other pages are still loading.
         pages: Vec<Option<Piece>>,
-        /// One per disk request.
+        /// The page reads, one per disk request.
         reads: VecDeque<PageRead>,
     },
     Filtering(Box<BatchFilter>, Stop),

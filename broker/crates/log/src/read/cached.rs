@@ -59,7 +59,8 @@ pub fn read_partition(
     bytes
 }
 
-/// Outputs the cached write groups starting at LSN `from`. The last one is partial if they exceed `bytes_max`.
+/// Outputs the cached write groups starting at LSN `from`. If their total size exceeds `bytes_max`, only part of the
+/// last write group is output.
 pub fn read_lane<'a>(
     memory: &mut dyn Memory,
     write_groups: impl Iterator<Item = &'a CachedWriteGroup>,
@@ -70,7 +71,7 @@ pub fn read_lane<'a>(
     let mut end = from;
     let mut bytes = 0;
     for write_group in write_groups {
-        // Such a write group has only local entries, which no other replica needs.
+        // A write group that takes no LSN has only local entries, which no other replica needs.
         if write_group.end_lsn == write_group.first_lsn {
             continue;
         }
@@ -117,8 +118,8 @@ pub fn read_open(
     LaneRead::Ready { end, bytes: copy.len }
 }
 
-/// Returns a write group's entries starting at LSN `from` that fit in `room`, but at least `least` entries. Also
-/// returns the LSN after them.
+/// Returns as many of a write group's entries as fit in `room`, starting at LSN `from`, but at least `least` entries.
+/// Also returns the LSN after the last returned entry.
 fn part_of(
     memory: &dyn Memory,
     write_group: Piece,
@@ -131,7 +132,8 @@ fn part_of(
     let mut start = None;
     while let Ok(header) = EntryHeader::decode(bytes.get(at as usize..)?) {
         let len = header.entry_bytes() as u32;
-        // The piece never starts with a local entry, but includes later ones, which the follower skips.
+        // The piece never starts with a local entry, but may contain local entries further on. The follower skips
+        // those.
         let is_skipped = header.is_before(from) || header.is_local() && start.is_none();
         if !is_skipped {
             let begin = *start.get_or_insert(at);

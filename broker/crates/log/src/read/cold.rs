@@ -9,7 +9,7 @@ use crate::state::partitions::Partition;
 /// same source, either the disk or the bucket. One pass of the fetch produces this list.
 #[derive(Debug)]
 pub struct ColdFetch<'a> {
-    /// In request order.
+    /// The partitions, in the order of the fetch request.
     pub partitions: &'a [ColdPartition],
     /// The number of bytes in the reply that these partitions may use.
     pub bytes_max: usize,

@@ -45,17 +45,17 @@ pub enum Progress<End> {
 pub enum Choice<End> {
     Take,
     Skip,
-    /// The read has enough entries.
+    /// The read has taken enough entries, and ends before this entry.
     Enough,
     /// The read ends here. The reason is reported only if the read has not taken any entry yet.
     End(End),
 }
 
-/// Decides which entries a read wants, and provides the reason if it ends without any.
+/// Decides which entries a read wants, and provides the reason if the read ends without finding any.
 pub trait Selection {
     type End;
 
-    /// `found_bytes` is the size of the entries taken so far.
+    /// Decides what the read does with this entry. `found_bytes` is the total size of the entries taken so far.
     fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Self::End>;
 
     /// Called when the entry is taken.
@@ -64,7 +64,8 @@ pub trait Selection {
     /// Called when the wanted entry is corrupt.
     fn on_corrupt(&self, header: &EntryHeader) -> Self::End;
 
-    /// Called when the wanted entry is marked as lost on all replicas. Returning `None` takes it like any other entry.
+    /// Called when the wanted entry is marked as lost on all replicas. If this returns `None`, the read takes the
+    /// marker like any other entry.
     fn on_marked_lost(&self, header: &EntryHeader) -> Option<Self::End>;
 
     /// Called when the entries from `next` up to `found` are missing. Returning `None` continues the read after them.
@@ -82,13 +83,14 @@ pub struct SegmentCursor {
     lane: LaneId,
     nonce: u64,
     position: u64,
-    /// End of the part that may be read.
+    /// File position at which the readable part of the segment ends.
     end_position: u64,
     /// LSN of the entry at `position`, or of the next write group.
     next_lsn: Lsn,
     expects: Expects,
-    /// Set while the position comes from an index entry and has not been verified. A repair may have moved the log
-    /// entry. If so, the cursor restarts at the segment's first write group, whose first LSN is stored here.
+    /// Set while the cursor's position comes from an index entry and has not been verified. A repair may have moved the
+    /// log entry that the index points to. In that case the cursor restarts at the segment's first write group, whose
+    /// first LSN is stored here.
     is_at_index_entry: Option<Lsn>,
     /// Minimum size of the next read, in bytes.
     read_bytes_min: u64,
@@ -160,8 +162,8 @@ impl SegmentCursor {
         self.expects = Expects::Commit;
     }
 
-    /// Returns the position for a later read to resume at, or `None` if the cursor is past the last write group. If
-    /// more entries were expected there, the header of the next one is damaged.
+    /// Returns the position for a later read to resume at, or `None` if the cursor is past the last write group. If the
+    /// result is `None` although more entries were expected, the next entry's header is damaged.
     pub fn bookmark(&self) -> Option<Bookmark> {
         let Self { position, next_lsn, expects, .. } = *self;
         (position < self.end_position).then_some(Bookmark { position, next_lsn, expects })
@@ -330,7 +332,7 @@ impl SegmentCursor {
         let write_group_end = match block_start(bytes, self.nonce, self.position) {
             BlockStart::Commit(header) => {
                 if header.first_lsn < self.next_lsn && header.end_lsn() <= self.next_lsn {
-                    // All its entries have already been seen.
+                    // Skip the write group, because the cursor has already seen all its entries.
                     self.position += blocks(u64::from(header.length));
                     return Step::Moved;
                 }
@@ -369,9 +371,9 @@ impl SegmentCursor {
         header: &EntryHeader,
     ) -> Step<S::End> {
         let entry_bytes = header.entry_bytes() as u64;
-        // Two cases end the read. If it already has entries, `end` returns them and ignores the `on_corrupt` result,
-        // and the next read gets this entry. Otherwise the entry extends beyond the segment's readable part, and really
-        // is corrupt.
+        // The read ends here in two cases. If the read has already taken entries, `end` returns them and ignores the
+        // `on_corrupt` result, and the next read starts with this entry. Otherwise the read ends only if the entry
+        // extends beyond the segment's readable part, in which case the entry really is corrupt.
         if self.found_bytes > 0 || self.position + entry_bytes > self.end_position {
             return self.end(selection.on_corrupt(header));
         }
@@ -434,7 +436,7 @@ enum Step<End> {
     Done(Progress<End>),
 }
 
-/// Copies the entries to a smaller slot if they fill at most half of their current one, so that a slow reader does not
+/// Copies the entries to a smaller slot if they fill at most half of their current slot, so that a slow reader does not
 /// pin a large slot for a few entries.
 fn compact(memory: &mut dyn Memory, slot: Slot, bytes: usize, pieces: &mut Vec<Piece>) {
     if bytes * 2 > memory.capacity(slot) {

@@ -23,7 +23,7 @@ pub enum Scope {
     Entries,
     /// The scrub verifies the checksums of the entries. Scrub reads have their own counter.
     Scrub,
-    /// Only the checkpoint before the first entry is wanted: the snapshot of the lane.
+    /// The reader wants only the checkpoint that precedes the first entry, which serves as the lane's snapshot.
     Snapshot,
 }
 

@@ -43,7 +43,7 @@ impl Reads {
         }
 
         // The batch is not in the tail cache, so its position is known only if the latest single-partition disk read
-        // returned it.
+        // returned this batch.
         let key_of = |batch: &BatchPosition| (batch.partition, batch.base);
         let at = self.latest_positions.binary_search_by_key(&(partition.id, base), key_of).ok()?;
         Some(self.latest_positions[at].position)

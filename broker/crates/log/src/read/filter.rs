@@ -35,7 +35,7 @@ pub struct BatchFilter {
     /// The last bytes of the previous part of the file, since a header may span two parts.
     carry: [u8; ENTRY_HEADER_BYTES],
     copy: Option<BatchCopy>,
-    /// Sorted by partition.
+    /// The batches found so far for each requested range, sorted by partition.
     found: Vec<Batches>,
     /// Number of partitions that still accept batches.
     open_count: usize,
@@ -62,7 +62,7 @@ pub struct Batches {
     unplaced_bytes: usize,
 }
 
-/// The slots into which batches are copied, with one reference to each.
+/// The buffer slots into which batches are copied. This struct holds one reference to each slot.
 #[derive(Debug, Default)]
 pub struct Output {
     slots: Vec<Slot>,
@@ -94,7 +94,7 @@ pub enum Halt {
 }
 
 impl BatchFilter {
-    /// `wants` holds the plan's requested ranges, sorted by partition.
+    /// Creates a filter for a plan. `wants` holds the plan's requested ranges, sorted by partition.
     pub fn new(lane: LaneId, nonce: u64, wants: &[Want], plan: Plan, bytes_max: u32) -> Self {
         let mut found = Vec::new();
         for ((want, end), planned_bytes) in wants.iter().zip(plan.ends).zip(plan.bytes_by_want) {
@@ -207,7 +207,8 @@ impl BatchFilter {
             return Ok(None);
         }
 
-        // Always take the first batch, regardless of its size. Otherwise a reader would never get past a large one.
+        // Always take the first batch, regardless of its size. Otherwise a reader would never get past a batch that
+        // exceeds the limit.
         let overflows = |taken: u32, max: u32| {
             taken > 0 && taken as usize + header.entry_bytes() > max as usize
         };

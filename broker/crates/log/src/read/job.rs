@@ -35,7 +35,8 @@ impl Target {
 }
 
 impl Reads {
-    /// Starts a disk read whose first piece has `piece_bytes`. Returns `None` if too many reads are already waiting.
+    /// Starts a disk read whose first piece is `piece_bytes` long. Returns `None` if too many reads are already
+    /// waiting.
     pub(super) fn start(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
@@ -410,8 +411,8 @@ impl Reads {
                 let append_time = Some(corrected_time(steps, lsn, append_time, cx.io.now.wall.0));
                 self.finish_lookup(cx, at, Lookup::Found(Some(Located { offset, append_time })));
             }
-            // The entry at this offset is missing, and may be the answer. The search returns the
-            // offset without a time, so that the consumer skips no record.
+            // The entry at this offset is missing, and may be the one that the lookup is searching for. Return the
+            // offset without a time, so that the consumer does not skip any record.
             Verdict::TimeUnknown(offset) => {
                 self.finish_lookup(
                     cx,

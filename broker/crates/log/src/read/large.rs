@@ -42,7 +42,8 @@ impl Large {
         self.header.is_lost(&memory.bytes(self.slot)[ENTRY_HEADER_BYTES..body_end])
     }
 
-    /// Writes the verified header and the padding around the body, since the stored ones may have had a wrong bit.
+    /// Writes the verified header and the padding around the body, because the header or padding on disk may have had a
+    /// flipped bit.
     pub fn rewrite_header_and_padding(&self, memory: &mut dyn Memory) {
         let stored = &mut memory.bytes_mut(self.slot)[..ENTRY_HEADER_BYTES];
         stored.copy_from_slice(&self.header.encode());
@@ -50,7 +51,7 @@ impl Large {
         memory.bytes_mut(self.slot)[body_end..self.header.entry_bytes()].fill(0);
     }
 
-    /// True if the body matches the header.
+    /// True if the body matches the checksum in the header.
     pub fn is_intact(&self, memory: &dyn Memory) -> bool {
         let body_end = ENTRY_HEADER_BYTES + self.header.body_len as usize;
         let body = &memory.bytes(self.slot)[ENTRY_HEADER_BYTES..body_end];

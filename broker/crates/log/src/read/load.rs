@@ -48,8 +48,9 @@ pub struct PartitionProgress {
     sequence: u64,
 }
 
-/// When one partition is full, the load also stops reading other partitions whose next batch is before this position,
-/// so that they stay together. The position may be past the end of its segment.
+/// A position in the log that keeps a load's partitions together. When one partition is full, the load also stops
+/// reading every other partition whose next batch is before this position. The position may be past the end of its
+/// segment.
 #[derive(Clone, Copy, Debug)]
 struct Barrier {
     sequence: u64,
@@ -108,7 +109,7 @@ impl PartitionProgress {
 }
 
 impl Load {
-    /// `partitions` must be in the order in which the consumer needs them.
+    /// Creates a load. `partitions` must be in the order in which the consumer needs them.
     pub fn new(
         cx: &ReadContext<'_, '_>,
         read_ahead: &mut ReadAheadCache,
@@ -199,8 +200,8 @@ impl Load {
         // that case, advance all partitions together, so that no block has to be read twice.
         let keeps_together = stored_bytes < index_entry_count * LARGE_INDEX_ENTRY_BYTES;
 
-        // When partitions advance together, the first one to reach its limit stops the others too. Double the limits,
-        // so that most partitions have loaded enough for a whole fetch by then.
+        // When partitions advance together, the first partition to reach its limit stops the others too. Double the
+        // limits, so that most partitions have loaded enough for a whole fetch by then.
         let slack = if keeps_together { 2 } else { 1 };
         let partitions =
             self.partitions.iter().filter(|progress| progress.sequence == segment.sequence);
@@ -226,7 +227,8 @@ impl Load {
         cx: &ReadContext<'_, '_>,
         read_ahead: &mut ReadAheadCache,
     ) -> Option<(ReadableSegment, Vec<Want>)> {
-        // The loop repeats only if the cleaner or another load has moved all partitions out of that segment.
+        // The loop repeats only if the cleaner or another load has moved all partitions out of the segment that was
+        // just chosen.
         loop {
             // Take the lowest segment from `first_sequence` on. The subtraction wraps for older
             // segments, so they come last.
@@ -300,7 +302,8 @@ impl Load {
 }
 
 impl Barrier {
-    /// The same position relative to the start of another segment, or 0 if the barrier is before that segment.
+    /// Returns the barrier's position relative to the start of the segment `sequence`, or 0 if the barrier is before
+    /// that segment.
     fn position_in(self, segments: &Segments, sequence: u64) -> u64 {
         if sequence < self.sequence {
             return 0;
@@ -309,9 +312,9 @@ impl Barrier {
     }
 }
 
-/// Chooses the segment at which a load begins. This is basically the segment of the first partition, so that no
-/// partition starves. The load begins up to `TOGETHER_BYTES` earlier, so that partitions that are slightly behind can
-/// catch up. They would otherwise need the same blocks again shortly afterward.
+/// Chooses the segment at which a load begins. The choice is based on the first partition's segment, so that no
+/// partition starves. The load begins up to `TOGETHER_BYTES` before that segment, so that partitions that are slightly
+/// behind can catch up. Those partitions would otherwise need the same blocks again shortly afterward.
 fn first_sequence(segments: &Segments, partitions: &[PartitionProgress]) -> u64 {
     let Some(chosen) = partitions.first().map(|progress| progress.sequence) else { return 0 };
     let mut first = chosen;

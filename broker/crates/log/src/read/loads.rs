@@ -22,7 +22,8 @@ const REFILL_BYTES_MIN: usize = 512 << 10;
 const AHEAD_FETCHES: usize = 8;
 const AHEAD_BYTES_MIN: usize = 2 * REFILL_BYTES_MIN;
 const AHEAD_BYTES_MAX: usize = 2 * BATCHED_READ_BYTES_MAX;
-/// Limits on a log's total and running loads. Each new load is compared with every existing one.
+/// Limits on a log's total number of loads, and on the number that run at the same time. The total is limited because
+/// each new load is compared with every existing load.
 const LOADS_MAX: usize = 128;
 const RUNNING_MAX: usize = 16;
 /// The read-ahead cache keeps at most this many bytes of batches that were already fetched. The excess is dropped
@@ -51,9 +52,9 @@ impl Supply {
 
     /// Bytes to load for the fetch itself.
     fn needed_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
-        // A fetch that has found any batch, or has some in the read-ahead cache, makes progress without a load.
-        // Otherwise the load is bounded by the reply size, one batched read, the partitions' limits, and the memory
-        // that the fetch may use.
+        // A fetch that has found any batch, or whose batches are already in the read-ahead cache, makes progress
+        // without a load. Otherwise the load is bounded by the reply size, one batched read, the partitions' limits,
+        // and the memory that the fetch may use.
         if self.stock_bytes > 0 || self.partitions.iter().any(|(cold, _)| cold.found_bytes > 0) {
             return 0;
         }
@@ -78,8 +79,8 @@ impl Supply {
 
         // Refill the cache in large steps, but before it runs out.
         let is_low = self.stock_bytes < self.fetch_bytes(fetch).max(target_bytes / 2);
-        // Read ahead only for a sequential consumer: either it is known to be one (`is_sequential`), or the read-ahead
-        // cache has or had the batch just before one of its offsets.
+        // Read ahead only for a sequential consumer. Either the consumer is known to be sequential (`is_sequential`),
+        // or the read-ahead cache has or had the batch just before one of the requested offsets.
         let continues = |cold: &ColdPartition| read_ahead.leads_to(cold.partition, cold.offset);
         let is_due = is_low
             && bytes >= REFILL_BYTES_MIN
@@ -118,7 +119,7 @@ impl Reads {
             Load::new(cx, &mut self.read_ahead, id, supply.into_progress(target_bytes), bytes);
 
         // Several earlier loads may overlap this one, if the consumer has merged several fetches into one. Let one of
-        // them take over the new partitions, and stop the others.
+        // those loads take over the new partitions, and stop the others.
         let mut earlier: Vec<_> =
             self.loads.iter_mut().filter(|known| known.overlaps(&load)).collect();
         if let Some(last) = earlier.pop() {

@@ -58,7 +58,7 @@ pub fn locate_want(
     asked: Offset,
     bytes_max: u32,
 ) -> Result<(ReadableSegment, Want), Range<Offset>> {
-    // Compaction leaves gaps in the offsets below the compaction offset. Any other missing offset means corruption.
+    // Compaction leaves holes in the offsets below the compaction offset. Any other missing offset means corruption.
     let compacted_end = Offset(cx.tail.housekeeping.compacted_end(partition.id));
     let start =
         skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.high_watermark));
@@ -89,8 +89,8 @@ pub fn index_entries_in_memory<'a>(
         return Some(active.index_entries().index_entries_of(&part));
     }
 
-    // Do not use an incomplete index. It cannot show whether missing offsets were compacted or lost. Only a scan can,
-    // by checking that the LSNs are contiguous.
+    // Do not use an incomplete index. Such an index cannot show whether missing offsets were compacted or lost. Only a
+    // scan can determine that, by checking that the LSNs are contiguous.
     let sealed = cx.segments.find_sealed(sequence)?;
     let index = sealed
         .index
@@ -120,8 +120,8 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
         lost_to = lost_to.min(Offset(part.first_offset));
     }
 
-    // Binary search for the last segment in which the partition starts at or below the offset. Segments without the
-    // partition are skipped.
+    // Binary search for the last segment in which the partition starts at or below the offset. Segments without batches
+    // of the partition are skipped.
     let mut range = 0..segments.sealed().len();
     let mut last = None;
     while !range.is_empty() {
@@ -204,7 +204,7 @@ pub fn locate_time(
 /// Finds the on-disk segment that contains an entry, and the end of the entries that may be served from it.
 ///
 /// # Errors
-/// The read's result, if there is no such segment.
+/// There is no such segment. The error value is the result that the read should report.
 pub fn segment_with(
     segments: &Segments,
     tail: &Tail,
@@ -284,7 +284,7 @@ pub fn page_for(sealed: &SealedSegment, target: &Target) -> Option<usize> {
     }
 }
 
-/// The index entry in that page at which the scan starts.
+/// Returns the index entry at which the scan starts, given the index page that the scan needs.
 pub fn index_entry_in_page(index_entries: IndexEntries<'_>, target: &Target) -> Option<IndexEntry> {
     match target {
         Target::Partition(selection) => selection.start_index_entry(&index_entries.decoded()),

@@ -81,7 +81,7 @@ const READ_ENDS_MAX: usize = 4;
 enum Target {
     Partition(PartitionSelection),
     Lane(EntrySelection),
-    /// Only a page of the index is read.
+    /// A lookup by timestamp, which reads only one page of the index.
     Index(TimestampFilter),
 }
 
@@ -93,7 +93,7 @@ struct Job {
     segment: ReadableSegment,
     target: Target,
     cursor: SegmentCursor,
-    /// The segment's index is being read from its footer.
+    /// Whether the scan is still reading the segment's index from the footer.
     needs_index: bool,
     index_search: IndexSearch,
     /// The part of the file that is being read.
@@ -114,8 +114,8 @@ enum IndexSearch {
     /// The pages of all partitions. They are searched if a damaged header lies between the lane page's index entry and
     /// the wanted entry, because a partition's page may point past the damage.
     ///
-    /// The pages before `next_page` have been searched. `best` is their closest index entry at or before the wanted
-    /// entry.
+    /// The pages before `next_page` have been searched. `best` is the index entry in those pages that is closest to the
+    /// wanted entry without being past it.
     AllPages {
         next_page: usize,
         best: Option<IndexEntry>,
@@ -161,18 +161,18 @@ pub struct Reads {
     /// Results that the log has not collected yet. It does so within the same step.
     outcomes: VecDeque<ReadOutcome>,
     issued: u64,
-    /// Whether a read was rejected because too many were waiting. [`LogEvent::ReadRoom`] is sent when one of them
-    /// finishes.
+    /// Whether a read was rejected because too many were waiting. [`LogEvent::ReadRoom`] is sent when one of the
+    /// waiting reads finishes.
     has_refused: bool,
-    /// Oldest first.
+    /// The positions at which recent lane reads ended, oldest first.
     lane_read_ends: Vec<ReadEnd>,
     /// Sequence numbers of the segments that will be replaced as soon as their last read finishes.
     held_back: Option<RangeInclusive<u64>>,
     pages: PageCache,
-    /// In scheduling order.
+    /// The loads, in scheduling order.
     loads: Vec<Load>,
     read_ahead: ReadAheadCache,
-    /// The batches that the latest batched read delivered to a reader, sorted by offset.
+    /// The positions of the batches that the latest batched read delivered to a reader, sorted by offset.
     latest_positions: Vec<BatchPosition>,
 }
 
@@ -308,8 +308,8 @@ impl Reads {
         if offset < log_start || offset > next_offset {
             return Read::OutOfRange { log_start, high_watermark };
         }
-        // The offset may even be above the high watermark: a follower may have served records that are committed, but
-        // not yet fsynced here.
+        // The offset may even be above the high watermark, because the consumer may have read from a follower. A
+        // follower can serve records that are committed but not yet fsynced on this replica.
         if offset >= served_end {
             return Read::AtEnd;
         }

@@ -16,7 +16,7 @@ const LIFETIME: Nanos = Nanos::from_secs(2);
 
 #[derive(Debug, Default)]
 pub struct PageCache {
-    /// No page is in more than one extent.
+    /// The cached extents. No page is in more than one extent.
     extents: BTreeMap<Key, Extent>,
     by_expiry: BTreeSet<(Monotonic, Key)>,
     slot_bytes: usize,
@@ -66,8 +66,8 @@ impl PageCache {
         Some(page_in(extent.piece, sealed, key.first_page, number))
     }
 
-    /// Caches the pages that were read into `slot` from their [`blocks_of`]. Returns false if all of them are damaged.
-    /// The intact ones stay cached at least until the next call, regardless of their size.
+    /// Caches the pages that were read into `slot` from their [`blocks_of`]. Returns false if all of the pages are
+    /// damaged. The intact pages stay cached at least until the next call, regardless of their size.
     pub fn insert(
         &mut self,
         cx: &mut ReadContext<'_, '_>,

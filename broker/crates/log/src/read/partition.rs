@@ -13,11 +13,10 @@ use crate::format::footer::IndexEntry;
 /// What a partition read is looking for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Question {
-    /// About this many bytes of records.
-    /// Offsets below `compacted_end` may have been removed.
+    /// A read of about `bytes_max` bytes of records. Compaction may have removed offsets below `compacted_end`.
     Records { bytes_max: u32, compacted_end: Offset },
-    /// The first offset with this append time or a later one, in ms since the Unix epoch. Entries below `from` count as
-    /// older, regardless of their append times.
+    /// A lookup of the first offset whose append time is at least `time`, in ms since the Unix epoch. Entries below the
+    /// LSN `from` count as older than `time`, regardless of their append times.
     Time { time: i64, from: Lsn },
 }
 
@@ -122,8 +121,8 @@ impl Selection for PartitionSelection {
                 self.wanted = header.next_offset();
                 Choice::Skip
             }
-            // The batch begins after the wanted offset. Compaction explains missing offsets only
-            // below `compacted_end`, so these are lost.
+            // The batch begins after the wanted offset. Compaction explains missing offsets only below `compacted_end`,
+            // so the offsets before this batch are lost.
             Question::Records { compacted_end, .. }
                 if header.base_offset > self.wanted.max(compacted_end) =>
             {
@@ -131,7 +130,7 @@ impl Selection for PartitionSelection {
             }
             Question::Records { bytes_max, .. } => {
                 // Always take the first batch, regardless of its size. Otherwise a consumer would never get past a
-                // large one.
+                // batch that exceeds the limit.
                 let bytes = u64::from(found_bytes) + header.entry_bytes() as u64;
                 let is_enough = found_bytes > 0 && bytes > u64::from(bytes_max);
                 if is_enough { Choice::Enough } else { Choice::Take }
@@ -162,7 +161,7 @@ impl Selection for PartitionSelection {
 
     fn on_end(&self, _next: Lsn) -> Verdict {
         match self.question {
-            // The segment should have had the wanted offset.
+            // The segment should have contained the wanted offset, so report corruption.
             Question::Records { .. } => Verdict::Corrupt { to: None },
             Question::Time { .. } if self.wanted >= self.end => Verdict::NotHere,
             Question::Time { .. } => Verdict::TimeUnknown(self.wanted),

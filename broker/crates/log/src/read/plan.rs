@@ -37,10 +37,10 @@ pub struct Want {
     /// between.
     pub asked: Offset,
     pub offsets: Range<Offset>,
-    /// Offsets below this one may have been removed.
+    /// Compaction may have removed offsets below this one.
     pub compacted_end: Offset,
     pub bytes_max: u32,
-    /// Stored bytes of the partition in the segment, and their average per offset.
+    /// The partition's stored bytes in the segment, in total and on average per offset.
     pub part_bytes: u64,
     pub offset_bytes: u64,
     /// Number of the partition's index entries in the segment.
@@ -80,7 +80,7 @@ pub struct Run {
 
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// In file order, without overlaps.
+    /// The runs to read, in file order and without overlaps.
     pub runs: VecDeque<Run>,
     /// For each requested range, the end of the offsets that the runs cover. `None` if the plan stopped before it got
     /// to that range.
@@ -115,7 +115,7 @@ impl Want {
 }
 
 impl Plan {
-    /// `index_entries` has one page per requested range. The file is readable below `file_end`.
+    /// Plans a read. `index_entries` has one index page per requested range, and the file is readable below `file_end`.
     pub fn new(
         wants: &[Want],
         index_entries: &[IndexEntries<'_>],
@@ -135,16 +135,16 @@ impl Plan {
                     index_entry,
                 })
             });
-            // If a requested range has no index entry, mark it as planned with no offsets. It then shows up in the
-            // result without batches, whereas a range that is left at `None` is omitted.
+            // If a requested range has no index entry, mark the range as planned but empty. The range then shows up in
+            // the result without batches, whereas a range that is left at `None` is omitted.
             plan.ends.push(next.is_none().then_some(want.offsets.start));
             queue.extend(next.map(Reverse));
         }
 
         let mut file_bytes = 0;
         while let Some(Reverse(next)) = queue.pop() {
-            // The partition's next batch is before the barrier. Do not queue its following index entry, so that it gets
-            // nothing more in this plan.
+            // The partition's next batch is before the barrier. Do not queue the partition's following index entry, so
+            // that this plan reads nothing more for the partition.
             if u64::from(next.position) < barrier {
                 continue;
             }
@@ -168,8 +168,8 @@ impl Plan {
             // Otherwise use the partition's average size per offset.
             let bytes =
                 if index_entry.offset < offsets.start.0 && offsets.start < want.compacted_end {
-                    // The read starts in the middle of this index entry, and compaction may have removed its remaining
-                    // batches. Count it as empty, so that the next index entry is planned too.
+                    // The read starts in the middle of this index entry, and compaction may have removed the batches
+                    // that remain in it. Count the index entry as empty, so that the next index entry is planned too.
                     0
                 } else if end_offset.0.saturating_sub(index_entry.offset) == 1 {
                     index_entry.length.into()

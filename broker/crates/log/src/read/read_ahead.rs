@@ -31,8 +31,8 @@ const FETCHED_ENDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub struct ReadAheadCache {
-    /// Sorted by end offset within each partition. No item's range contains another's, so this is also start offset
-    /// order.
+    /// The cached items, sorted by end offset within each partition. No item's range contains another's, so the items
+    /// are also sorted by start offset.
     items: BTreeMap<Key, Item>,
     lots: Lots,
     /// Offsets that a fetch must read directly instead of starting a load, because an earlier load did not find the
@@ -50,7 +50,7 @@ struct Key {
     end: Offset,
 }
 
-/// All batches of a partition from `start` up to the end in its key.
+/// All batches of a partition from `start` up to the end offset in the item's key.
 #[derive(Debug)]
 struct Item {
     lot: LotNumber,
@@ -67,7 +67,7 @@ struct Item {
 #[derive(Clone, Copy, Debug)]
 struct Bookmark {
     offset: Offset,
-    /// Bytes in the item before the batch with that offset.
+    /// Number of bytes in the item before the batch at `offset`.
     position: u32,
 }
 
@@ -75,11 +75,11 @@ struct Bookmark {
 struct Served {
     from: Offset,
     end: Offset,
-    /// Number of consecutive reads from that offset.
+    /// Number of consecutive reads that started at `from`.
     count: u32,
 }
 
-/// Increases with each batched read.
+/// Identifies a `Lot`. The number increases with each batched read.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 struct LotNumber(u64);
 
@@ -107,7 +107,7 @@ struct Lot {
 #[derive(Clone, Copy, Debug)]
 pub struct Stock {
     pub end: Offset,
-    /// Only an estimate if the offset is in the middle of an item.
+    /// Total size of the batches. It is only an estimate if the start offset is in the middle of an item.
     pub bytes: usize,
 }
 
@@ -161,7 +161,8 @@ impl ReadAheadCache {
         self.lots.insert(lot, Lot { sequence, unread_count: keys.len(), keys, output, since: now });
     }
 
-    /// Removes the items that a new one covers. Returns false if an existing item covers the new one.
+    /// Removes the items whose offsets a new item covers. Returns false if an existing item already covers the new
+    /// item.
     fn make_room(&mut self, now: Monotonic, key: Key, start: Offset) -> bool {
         let later = self.items.range(ending_from(key.partition, key.end)).next();
         if later.is_some_and(|(_, later)| later.start <= start) {
@@ -225,8 +226,8 @@ impl ReadAheadCache {
             next = served.end;
         }
 
-        // Items up to `next` are fetched. Later ones become unread, even if they were fetched
-        // before, since this consumer still needs them.
+        // Mark the items up to `next` as fetched. Mark the later items as unread, even if they were fetched before,
+        // because this consumer still needs them.
         let mut end = cold.offset;
         for (key, item) in self.items.range_mut(ending_from(cold.partition, cold.offset)) {
             if item.start > end {
@@ -299,8 +300,8 @@ impl ReadAheadCache {
         let bytes = lot.memory_bytes();
 
         // A fetch that has found recent records in another partition does not wait for loads. If the loaded batches
-        // were always evicted before the next fetch, a slow consumer would never receive them. So record a miss, which
-        // makes the next fetch read one of the partitions directly.
+        // were always evicted before the next fetch, a slow consumer would never receive those batches. So record a
+        // miss, which makes the next fetch read one of the partitions directly.
         let mut items = lot.keys.iter().filter_map(|key| self.items.get_key_value(key));
         if let Some((key, unread)) = items.find(|(_, item)| !item.is_fetched) {
             self.add_miss(key.partition, unread.bookmark.offset);
@@ -365,8 +366,8 @@ impl Lots {
         match self.unread.get_mut(&item.lot) {
             Some(lot) if !is_fetched => lot.unread_count += 1,
             Some(lot) if lot.unread_count > 1 => lot.unread_count -= 1,
-            // Either the lot's last unread item was fetched, or an item of a fetched lot became unread. Move the lot to
-            // the other map.
+            // Either the lot's last unread item was fetched, or an item of a fetched lot became unread. Move the lot
+            // between the map of unread lots and the map of fetched lots.
             _ => {
                 let lot = self.remove(item.lot);
                 let unread_count = usize::from(!is_fetched);
@@ -391,7 +392,7 @@ struct Serving<'a> {
 }
 
 impl Serving<'_> {
-    /// Takes those of an item's batches that fit. `end` is the offset after the item.
+    /// Takes as many of an item's batches as fit. `end` is the offset after the item.
     fn take(&mut self, memory: &mut dyn Memory, item: &mut Item, end: Offset) {
         // A fetch usually takes all batches. In that case, avoid reading their headers, which are no longer in the CPU
         // cache.

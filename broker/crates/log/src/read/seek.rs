@@ -6,7 +6,7 @@ use corelog_protocol::ids::{LaneId, Lsn};
 use crate::format::header_repair;
 use crate::format::write_group_header::WriteGroupHeader;
 
-/// Content at the beginning of a block.
+/// The kind of content found at the beginning of a block.
 pub enum BlockStart {
     Commit(WriteGroupHeader),
     /// A write group whose header is damaged.

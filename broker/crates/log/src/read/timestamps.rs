@@ -37,8 +37,8 @@ struct Stretch {
 
 impl TimestampFilter {
     /// In a lookup of the highest timestamp, raises `timestamp_min` to the highest value that is known to occur within
-    /// `offsets`. A stretch that extends beyond `offsets` is ignored, because its maximum may belong to a record
-    /// outside that range.
+    /// `offsets`. A stretch of batches that extends beyond `offsets` is ignored, because its maximum may belong to a
+    /// record outside that range.
     fn raise_bound(&mut self, stretches: impl Iterator<Item = Stretch>) {
         if !self.wants_highest {
             return;
@@ -85,7 +85,7 @@ impl TimestampFilter {
         Some(read_from(self.skip_index_entries(&index_entries, sealed.find(self.partition)?.next)))
     }
 
-    /// The answer if the index is unreadable.
+    /// Returns a result that skips no records. It is used if the index is unreadable.
     pub(super) fn skip_nothing(&self) -> Lookup {
         read_from(self.offsets.start)
     }
@@ -127,8 +127,8 @@ impl Reads {
             };
         };
 
-        // The index narrows the segment down to the batches between two index entries. It may have to be read from the
-        // footer.
+        // The index narrows the segment down to the batches between two index entries. The index may first have to be
+        // read from the footer.
         filter.offsets.start = filter.offsets.start.max(Offset(stretch.offsets.start));
         if let Some(answer) = filter.skip_in_index(cx.io, &mut self.pages, segment) {
             return answer;

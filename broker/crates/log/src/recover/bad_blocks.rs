@@ -43,15 +43,16 @@ impl Survey {
         true
     }
 
-    /// Whether the block where this segment's next write group would start is unreadable. It may have contained a write
-    /// group, with more after it.
+    /// Whether the block where this segment's next write group would start is unreadable. That block may have started a
+    /// write group, which further write groups may have followed.
     pub(super) fn is_end_unreadable(&self, at: usize) -> bool {
         let last = self.write_groups.last().filter(|found| found.segment == at);
         let next = last.map_or(WRITE_GROUPS_START, |found| found.write_group.end_position);
         self.bad_blocks.contains(&(at, next))
     }
 
-    /// An unreadable block among the latest write groups, or where the next one would start.
+    /// Returns an unreadable block that is among the latest write groups or at the position where the next write group
+    /// would start.
     fn doubtful_block(&self) -> Option<(usize, u64)> {
         let is_doubtful = |(at, position): &(usize, u64)| {
             let (before, behind) = self

@@ -51,19 +51,19 @@ pub struct MissingEntries {
 /// The decision about which entries survive.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryDecision {
-    /// In LSN order.
+    /// The surviving write groups, in LSN order.
     pub accepted: Vec<Accepted>,
     /// The last segment with a readable checkpoint.
     pub checkpoint: Option<usize>,
     /// LSN of the next entry.
     pub next_lsn: Lsn,
-    /// D: every entry below this LSN was durable.
+    /// The durable end, called D in this module: every entry below this LSN was durable.
     pub durable_end: Lsn,
-    /// Unreadable entries below D.
+    /// Number of unreadable entries below the durable end (D).
     pub entries_corrupt: u64,
-    /// Write groups from D on that were dropped.
+    /// Number of write groups that were dropped at or above the durable end (D).
     pub commits_truncated: u64,
-    /// Segments with damaged or missing entries below D.
+    /// The segments with damaged or missing entries below the durable end (D).
     pub damaged_segments: Vec<usize>,
     /// Replicated lanes only: the LSN after the last entry that may be unreadable, or `None` if all are readable.
     pub unreadable_end: Option<Lsn>,
@@ -87,7 +87,7 @@ pub fn void_from(headers: &[HeaderBounds], at: Option<Lsn>) -> Vec<Lsn> {
     limits
 }
 
-/// Decides for a single-replica lane. `found` is ordered by segment and position.
+/// Decides which entries survive in a single-replica lane. `found` is ordered by segment and position.
 pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     let limits = void_from(headers, None);
     let durable_end = durable_end(headers, &limits, found);
@@ -115,7 +115,7 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             continue;
         }
 
-        // None of its entries can be trusted, so the write group counts as missing.
+        // None of the write group's entries can be trusted, so the whole group counts as missing.
         if write_group.has_foreign_entries() {
             decision.commits_truncated += u64::from(write_group.first_lsn >= durable_end);
             continue;
@@ -129,16 +129,16 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             if write_group.first_lsn >= durable_end {
                 decision.commits_truncated += 1;
             }
-            // From D on, a decreasing epoch ends the log, as missing entries would. Below D the write group is only
-            // skipped, because durable entries are never truncated.
+            // At or above the durable end, a decreasing epoch ends the log, just as missing entries would. Below the
+            // durable end, the write group is only skipped, because durable entries are never truncated.
             has_ended |= epoch_decreases && !is_stale && write_group.first_lsn >= durable_end;
             continue;
         }
 
         let mut end_lsn = write_group.end_lsn.min(limit);
         if end_lsn == write_group.first_lsn && !write_group.is_whole() {
-            // The write group had only local entries, which take no LSN. If its checkpoint is needed, an older one is
-            // used instead.
+            // The damaged write group had only local entries, which take no LSN, so the log continues after it. If the
+            // group held a checkpoint that recovery needs, an older checkpoint is used instead.
             if end_lsn < flushed_ends[*segment] {
                 decision.entries_corrupt += write_group.lost + write_group.damaged;
                 decision.damaged_segments.push(*segment);
@@ -146,8 +146,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             continue;
         }
 
-        // Entries are missing before this write group. Above the durable end that is a torn tail, and below it,
-        // corruption.
+        // Entries are missing before this write group. Missing entries above the durable end are a torn tail, whereas
+        // missing entries below the durable end are corruption.
         if write_group.first_lsn > next_lsn && write_group.first_lsn > durable_end {
             has_ended = true;
             decision.commits_truncated += 1;
@@ -158,10 +158,11 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             decision.damaged_segments.push(*segment);
         }
 
-        // The same rule applies to damage inside the write group.
+        // Damage inside the write group is likewise a torn tail if it is above the durable end, and corruption if it is
+        // below.
         let keeps_torn = is_planted(Bug::TornTailKept);
         if !write_group.is_whole() && end_lsn > durable_end && !keeps_torn {
-            // The log ends where the durable entries do.
+            // End the log at the durable end.
             has_ended = true;
             decision.commits_truncated += 1;
             end_lsn = end_lsn.min(durable_end);
@@ -213,7 +214,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
     decision
 }
 
-/// Computes D. A durable end counts only up to the LSN at which its segment is truncated.
+/// Computes the log's durable end, D. The durable end recorded in a header counts only up to the LSN at which that
+/// header's segment is truncated.
 pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -> Lsn {
     if is_planted(Bug::CorruptionTruncated) {
         return Lsn(0);
@@ -225,7 +227,7 @@ pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) ->
     in_headers.chain(in_write_groups).max().unwrap_or_default()
 }
 
-/// Computes D separately for each segment, using only the headers written before the next startup.
+/// Computes the durable end separately for each segment, using only the headers written before the next startup.
 ///
 /// This is used to decide whether a damaged write group of local entries was durable. Headers from a later run cannot
 /// prove that, because recovery keeps the entries after such a write group even if a crash tore it.
@@ -356,7 +358,8 @@ mod tests {
     #[test]
     fn damaged_write_group_of_local_entries_does_not_end_the_log() {
         let padding = damaged(local(0, 2, 2, 1));
-        // The damaged write group may be torn. Its successor may have been acknowledged, and has the next LSN.
+        // The damaged write group may be torn, but the following write group may have been acknowledged, and continues
+        // with the next LSN.
         let found = [write_group(0, 0..2, 0), padding, write_group(0, 2..3, 2)];
         let decision = decide(&[PLAIN], &found);
         assert_eq!(accepted(&decision), [(0, 2), (2, 3)]);

@@ -17,9 +17,9 @@ use crate::format::WRITE_GROUPS_START;
 /// The value of `unreadable_end` if it is unknown how far the unreadable entries reach.
 pub const UNBOUNDED: Lsn = Lsn(u64::MAX);
 
-/// Decides for a replica. `found` is ordered by segment and position, and `limits` gives the LSN at which each segment
-/// is truncated. `has_unreadable_tail` means that the last readable write group is followed by a completely unreadable
-/// one.
+/// Decides which entries survive on a replica. `found` is ordered by segment and position, and `limits` gives the LSN
+/// at which each segment is truncated. `has_unreadable_tail` means that the last readable write group is followed by a
+/// completely unreadable one.
 pub fn decide_replica(
     headers: &[HeaderBounds],
     limits: &[Lsn],
@@ -79,8 +79,8 @@ impl<'a> Scan<'a> {
         let number = if self.expected_segment == segment { self.expected_number } else { 0 };
         self.expected_segment = segment;
         self.expected_number = number.max(write_group.number) + 1;
-        // Skip a truncated write group. One that starts exactly at the limit is kept if it has an intact checkpoint,
-        // since that describes only entries below the limit.
+        // Skip a truncated write group. A write group that starts exactly at the limit is kept if it has an intact
+        // checkpoint, because the checkpoint describes only entries below the limit.
         if write_group.first_lsn > limit || is_at_limit && !has_valid_checkpoint(write_group) {
             return;
         }
@@ -94,7 +94,7 @@ impl<'a> Scan<'a> {
             return;
         }
 
-        // A damaged write group of local entries leaves no gap in the LSNs, so the log continues after it.
+        // A damaged write group of local entries leaves no hole in the LSNs, so the log continues after it.
         let is_local = end_lsn == write_group.first_lsn;
         if is_local && !write_group.is_whole() {
             if end_lsn < self.flushed_ends[segment] {
@@ -104,7 +104,7 @@ impl<'a> Scan<'a> {
             return;
         }
         if write_group.first_lsn < self.next {
-            // A stale write group, whose LSNs have already been seen.
+            // Skip this stale write group, whose LSNs have already been seen.
             return;
         }
         if self.truncate_if_behind_missing_range(segment, write_group, end_lsn) {
@@ -151,7 +151,7 @@ impl<'a> Scan<'a> {
             self.next = Lsn(0);
         } else if !epoch_decreases {
             let before = self.decision.accepted.last().map(|accepted| accepted.segment);
-            // The entries are missing in the middle of a segment, or at the end of the one before.
+            // The entries are missing in the middle of a segment, or at the end of the previous segment.
             let is_first = write_group.position == WRITE_GROUPS_START;
             self.missing_range_segment = before.filter(|before| *before == segment || is_first);
         }
@@ -191,7 +191,7 @@ impl<'a> Scan<'a> {
             first_lsn: write_group.first_lsn,
             end_lsn: kept_end,
         });
-        // If the write group is cut short, its last epoch may have been truncated away.
+        // If the write group is cut short, the entries of its last epoch may all have been truncated.
         let epoch_kept = if kept_end < write_group.end_lsn {
             write_group.epoch_first
         } else {

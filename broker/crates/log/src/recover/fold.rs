@@ -39,7 +39,7 @@ const SKIP_MAX: u64 = POSITION_MAX / 4;
 pub struct LogReplay {
     producers: Producers,
     epochs: Epochs,
-    /// Counts missing LSNs, so that no offset is used twice. A checkpoint or a footer resets it.
+    /// Counts missing LSNs, so that no offset is used twice. A checkpoint or a footer resets the count.
     lost: LostEntries,
     segment: SegmentReplay,
     /// Whether a scan hit unreadable entries, which may have been a producer's batches or the outcome of an atomic
@@ -65,9 +65,9 @@ struct LostEntries {
     next: Option<Lsn>,
     /// Whether a checkpoint or footer has been folded. Both cover all partitions.
     is_witnessed: bool,
-    /// Lost entries since the last checkpoint or footer.
+    /// Number of entries lost since the last checkpoint or footer.
     count: u64,
-    /// The LSN after the last of them.
+    /// The LSN after the last lost entry.
     end: Lsn,
 }
 
@@ -83,8 +83,8 @@ impl LostEntries {
         }
     }
 
-    /// Called for a checkpoint or footer. It has the offsets of all partitions, so entries lost before it no longer
-    /// matter.
+    /// Called for a checkpoint or footer. Both record the offsets of all partitions, so the entries that were lost
+    /// earlier no longer matter.
     fn on_states(&mut self) {
         self.count = 0;
         self.is_witnessed = true;
@@ -96,9 +96,9 @@ impl LostEntries {
         if !self.is_witnessed
             && let Some(first) = self.first
         {
-            // No checkpoint or footer was readable, so nothing is known about the deleted segments before `first`. They
-            // may have held all records of some partition, so count all their entries, from LSN 0 up to `first`, as
-            // lost.
+            // No checkpoint or footer was readable, so nothing is known about the deleted segments before `first`.
+            // Those segments may have held all records of some partition, so count all their entries, from LSN 0 up to
+            // `first`, as lost.
             self.count = self.count.saturating_add(first.0);
             self.end = self.end.max(first);
         }
@@ -166,8 +166,8 @@ impl LogReplay {
         self.producers.on_lost(lost_at);
     }
 
-    /// Starts the next segment. `index` is its position in the segment list, and `empty` is a blank `ActiveSegment` for
-    /// it, in which its index is rebuilt.
+    /// Starts the next segment. `index` is the segment's position in the segment list, and `empty` is a blank
+    /// `ActiveSegment` in which the segment's index is rebuilt.
     pub fn begin(&mut self, decision: &RecoveryDecision, index: usize, empty: ActiveSegment) {
         let mut accepted = std::mem::take(&mut self.segment.accepted);
         accepted.clear();
@@ -191,9 +191,9 @@ impl LogReplay {
         self.segment.has_checkpoint = false;
     }
 
-    /// Finishes scanning the segment. `is_base` means that the recovered state relies on this segment's checkpoint.
-    /// That checkpoint must be checked for explicitly, because it has no LSN, so its loss would leave no gap in the
-    /// LSNs.
+    /// Finishes scanning the segment. `is_base` means that the recovered state relies on this segment's checkpoint. The
+    /// presence of that checkpoint must be checked explicitly, because a local checkpoint takes no LSN, so its loss
+    /// would leave no hole in the LSNs.
     pub fn end_scan(&mut self, is_base: bool) {
         // Entries were missed if the needed checkpoint was unreadable, or if the scan stopped short of the segment's
         // end.
@@ -236,8 +236,8 @@ impl LogReplay {
             // A segment with a footer has a single `Accepted`, which spans all its write groups.
             Item::Commit { .. } => self.segment.current = self.segment.accepted.first().copied(),
             Item::Entry { header, position, body } => {
-                // A gap entry stands for many LSNs that the cleaner has removed. If the log was
-                // truncated among them, the gap is shortened to the surviving ones.
+                // A gap entry stands for many LSNs that the cleaner has removed. If the log was truncated within that
+                // range, the gap is shortened to the surviving LSNs.
                 let cut = self
                     .segment
                     .current
@@ -269,8 +269,8 @@ impl LogReplay {
         body: Option<&[u8]>,
     ) {
         self.transactions.on_entry(header, body.unwrap_or_default());
-        // No reader sees a recovered entry until all of them are committed, so the transaction table can treat each
-        // entry as committed immediately.
+        // No reader sees a recovered entry until all recovered entries are committed, so the transaction table can
+        // treat each entry as committed immediately.
         self.transactions.on_committed(Lsn(u64::MAX));
 
         self.producers.on_entry(header, body.unwrap_or_default());
@@ -340,7 +340,8 @@ impl LogReplay {
         }
     }
 
-    /// `head` is the start of the body, or empty if the body is corrupt.
+    /// Folds a batch into its partition's state. `head` is the start of the batch's body, or empty if the body is
+    /// corrupt.
     fn on_batch(
         &mut self,
         partitions: &mut Partitions,
@@ -350,8 +351,8 @@ impl LogReplay {
     ) {
         let at = partitions.ensure_at(header.partition);
         let partition = &mut partitions.list[at as usize];
-        // The offsets have a gap and entries were lost since the partition's last batch, so some of the lost entries
-        // were this partition's.
+        // The partition's offsets have a hole, and entries were lost since its last batch. So some of the lost entries
+        // belonged to this partition.
         if header.base_offset > partition.next_offset.max(partition.log_start)
             && partition.seen_lsn > Lsn(0)
             && partition.seen_lsn < self.lost.end
@@ -395,7 +396,7 @@ impl LogReplay {
         std::mem::take(&mut self.replays)
     }
 
-    /// The segment, ready to be read.
+    /// Returns the folded segment as a sealed segment that is ready to be read.
     pub fn seal(&mut self, partitions: &Partitions) -> SealedSegment {
         let segment = self.segment.index.take().expect("begun before it is sealed");
         segment.seal(partitions, &self.epochs, self.segment.end_lsn()).0

@@ -72,19 +72,20 @@ impl Survey {
             return;
         }
 
-        // The lost header may have been the only record of the epoch.
+        // The lost segment's header may have been the only place in the log that recorded the latest epoch, so take the
+        // manifest's epoch into account.
         self.epoch_seen = self.epoch_seen.max(self.manifest.accepted.0);
         if is_replicated {
             self.report.accepted = self.report.accepted.max(self.manifest.accepted);
-            // No repair is tried, and the lost file may have had acknowledged entries up to any
-            // LSN.
+            // Do not attempt a repair. The lost file may have held acknowledged entries up to any LSN, so the end of
+            // the unreadable entries is unknown.
             self.decision.missing = None;
             self.decision.unreadable_end = Some(UNBOUNDED);
             return;
         }
 
-        // If the end of the log is lost, it may have had entries beyond what the manifest records. Count one extra lost
-        // LSN, which makes all partitions skip ahead in their offsets.
+        // If the end of the log is lost, the log may have had entries beyond what the manifest records. Count one extra
+        // lost LSN, which makes all partitions skip ahead in their offsets.
         let is_end_lost =
             self.attested_segment().is_none() || self.is_short(self.decision.durable_end);
         let next_lsn = self.decision.next_lsn.max(self.manifest.durable_end);

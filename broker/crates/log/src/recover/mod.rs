@@ -82,7 +82,7 @@ impl FoundSegment {
         })
     }
 
-    /// If `collect` is set, the scan delivers the entry bodies.
+    /// Creates a scanner for this segment. If `collect` is set, the scanner also delivers the entry bodies.
     fn scanner(&self, config: &LogConfig, collect: bool) -> SegmentScanner {
         SegmentScanner::new(config.lane, self.nonce(), self.file_bytes, self.expected, collect)
     }
@@ -145,7 +145,7 @@ pub struct Recovered {
     pub producers: Producers,
     pub sealed: Vec<SealedSegment>,
     pub next_sequence: u64,
-    /// The log begins with a snapshot from another replica.
+    /// Whether the log begins with a snapshot from another replica.
     pub is_from_snapshot: bool,
     pub accepted: Epoch,
     pub unreplaced: Option<Position>,
@@ -165,7 +165,8 @@ pub struct MissingRange {
 }
 
 impl Recovery {
-    /// `resume` is where the log has to continue, and `snapshot` replaces everything on disk.
+    /// Creates a recovery. If given, `resume` is the position at which the log has to continue, and `snapshot` replaces
+    /// everything on disk.
     pub fn new(
         config: &LogConfig,
         resume: Option<Resume>,

@@ -103,7 +103,7 @@ impl Recovery {
         let mut sealed = match (&segment.index, segment.trailer) {
             (Some(index), Some(trailer)) => {
                 let mut sealed = segment.seal(index.clone(), IndexLocation::Footer(trailer));
-                // The footer has the index, so it need not stay in memory.
+                // The index is stored in the footer, so it need not stay in memory.
                 sealed.index = None;
                 sealed
             }
@@ -120,7 +120,7 @@ impl Recovery {
                     };
                     // The cleaner removes unused segments immediately, so after corruption, do not mark a segment as
                     // unused if it may still matter. A single-replica lane keeps all its empty segments. A replica
-                    // keeps only those whose header records a truncation.
+                    // keeps only the empty segments whose header records a truncation.
                     sealed.is_unused &=
                         cx.common.config.replicated && segment.header_bounds().supersedes.is_none();
                 }

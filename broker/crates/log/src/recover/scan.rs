@@ -27,8 +27,8 @@ const BLOCK: u64 = BLOCK_BYTES as u64;
 pub enum Item<'a> {
     /// A write group starts.
     Commit { position: u64 },
-    /// An entry with an intact header at the expected position. `body` is `None` if it is damaged or lost. For a batch,
-    /// it is only the start of the body, including the batch header.
+    /// An entry with an intact header at the expected position. `body` is `None` if the body is damaged or lost. For a
+    /// batch, `body` holds only the first bytes, which include the batch header.
     Entry { header: EntryHeader, position: u64, body: Option<&'a [u8]> },
     /// The write group has ended.
     End(ScannedWriteGroup),
@@ -38,27 +38,28 @@ pub enum Item<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScannedWriteGroup {
     pub position: u64,
-    /// Number within the segment. 0 without a header.
+    /// The write group's number within its segment, or 0 if the group has no readable header.
     pub number: u64,
-    /// End in the file, rounded up to a block.
+    /// File position at which the write group ends, rounded up to a block boundary.
     pub end_position: u64,
     pub first_lsn: Lsn,
     pub end_lsn: Lsn,
     /// The LSN at which the write group's intact prefix ends.
     pub whole_end: Lsn,
-    /// Durable end in its header. 0 without a header.
+    /// The durable end recorded in the write group's header, or 0 if the group has no readable header.
     pub durable_end: Lsn,
     pub epoch_first: u64,
     /// Epoch of the last entry. If `bound` is false, the later entry headers are not trusted, and this equals
     /// `epoch_first`.
     pub epoch_last: u64,
-    /// Entries without a readable header: all from the first damaged header to the end of the write group.
+    /// Number of entries without a readable header. All entries from the first damaged header to the end of the write
+    /// group count.
     pub lost: u64,
-    /// Entries with a damaged body.
+    /// Number of entries with a damaged body.
     pub damaged: u64,
     /// Whether the write group contains an intact log checkpoint.
     pub has_checkpoint: bool,
-    /// The header is intact, and its digest matches the entries.
+    /// Whether the write group's header is intact and its digest matches the entries.
     pub bound: bool,
     pub header: Option<WriteGroupHeader>,
 }
@@ -68,8 +69,8 @@ impl ScannedWriteGroup {
         self.bound && self.lost == 0 && self.damaged == 0
     }
 
-    /// Whether all entry headers are well-formed, but do not match the write group header's digest. Some of them are
-    /// then leftover record contents from an earlier use of the file, and there is no way to tell which.
+    /// Whether all entry headers are well-formed, but do not match the write group header's digest. Some of those
+    /// headers are then leftover record contents from an earlier use of the file, and there is no way to tell which.
     pub fn has_foreign_entries(&self) -> bool {
         self.header.is_some() && self.lost == 0 && !self.bound
     }
@@ -94,7 +95,7 @@ struct InBody {
     position: u64,
     /// Bytes of the body still to come.
     left: u64,
-    /// No byte of the body has been read.
+    /// True until the first byte of the body has been read.
     is_start: bool,
     /// The stored CRC of the body.
     stored: [u8; 4],
@@ -116,13 +117,13 @@ pub struct SegmentScanner {
     current: Option<Current>,
     body: Option<InBody>,
     collected: Vec<u8>,
-    /// The last write group so far has no readable header, or is entirely unreadable.
+    /// Whether the last write group found so far has no readable header, or is entirely unreadable.
     has_unreadable_tail: bool,
 }
 
 impl SegmentScanner {
-    /// `expected` is the LSN after the last entry of the previous segments, if known. If `collect` is set, entry bodies
-    /// are delivered for the fold.
+    /// Creates a scanner. `expected` is the LSN after the last entry of the previous segments, if known. If `collect`
+    /// is set, entry bodies are delivered for the fold.
     pub fn new(
         lane: LaneId,
         nonce: u64,
@@ -144,12 +145,13 @@ impl SegmentScanner {
         }
     }
 
-    /// Whether an unreadable write group follows the last one with a header. Its end is unknown.
+    /// Whether the last write group with a readable header is followed by an unreadable write group, whose end is
+    /// unknown.
     pub fn has_unreadable_tail(&self) -> bool {
         self.has_unreadable_tail
     }
 
-    /// Continues at this block, where the entry with this LSN comes next.
+    /// Continues the scan at the block at `position`, where the next entry should have the LSN `expected`.
     pub fn go_on_at(&mut self, position: u64, expected: Lsn) {
         assert!(position.is_multiple_of(BLOCK));
         self.position = position;
@@ -204,8 +206,8 @@ impl SegmentScanner {
             return false;
         }
 
-        // A reused file still has the write groups from its previous use. Only the nonce distinguishes them from this
-        // segment's.
+        // A reused file still has the write groups from its previous use. Only the nonce distinguishes those from the
+        // write groups of this segment.
         let header = WriteGroupHeader::decode(bytes)
             .or_else(|| header_repair::write_group_header(bytes, self.nonce, self.position))
             .filter(|header| {
@@ -370,7 +372,7 @@ impl SegmentScanner {
         body.left -= len as u64;
         self.position += len as u64;
 
-        // A body that is marked as lost matches its own CRC, but not the one in its header.
+        // A body that is marked as lost matches the CRC stored in the body itself, but not the CRC in the entry header.
         if body.left == 0
             && let Some(body) = self.body.take()
         {
@@ -384,7 +386,8 @@ impl SegmentScanner {
         true
     }
 
-    /// `is_lost` means that the entry is marked as lost on all replicas, which does not count as damage.
+    /// Finishes the entry whose body has been scanned. `is_lost` means that the entry is marked as lost on all
+    /// replicas, which does not count as damage.
     fn finish_body(
         &mut self,
         body: &InBody,
@@ -397,7 +400,7 @@ impl SegmentScanner {
             let is_checkpoint = body.header.is_local() && body.header.kind == EntryKind::Checkpoint;
             current.found.damaged += u64::from(!intact && !is_lost);
             current.found.has_checkpoint |= intact && is_checkpoint;
-            // Extend the write group's intact prefix, unless an earlier entry has ended it.
+            // Extend the write group's intact prefix, unless an earlier entry in the group was damaged.
             if (intact || is_lost) && current.found.whole_end == body.header.lsn {
                 current.found.whole_end = body.header.next_lsn();
             }

@@ -69,8 +69,8 @@ impl Survey {
         // A crash may have happened between a rewrite and the removal of the files it replaces.
         let mut replaced = None;
         self.voided.extend(self.segments.extract_if(.., |segment| {
-            // `replaced` is the highest sequence number that an earlier, rewritten segment covers. `None` is below
-            // every `Some`, so without a rewrite no segment is replaced.
+            // `replaced` is the highest sequence number that an earlier, rewritten segment covers. If there has been no
+            // rewrite, the value is `None`, which compares lower than every `Some`, so no segment counts as replaced.
             let is_replaced = Some(segment.sequence) <= replaced;
             replaced = replaced.max(segment.header.and_then(|header| header.replaces_through));
             is_replaced
@@ -108,7 +108,7 @@ impl Survey {
             let segment = &mut self.segments[at];
             // If a segment truncates the older ones, its own entries start at the truncation LSN.
             segment.expected = segment.header_bounds().supersedes.or(expected);
-            // A footer is ignored if a later segment truncates some of its entries.
+            // Ignore a segment's footer if a later segment truncates some of the entries that the footer lists.
             segment.index = segment.index.take().filter(|index| index.end_lsn <= void_from.0);
             if let Some(index) = &segment.index {
                 self.write_groups.push(Found { segment: at, write_group: whole(index) });

@@ -36,7 +36,7 @@ pub struct Damage {
 enum Corruption {
     /// Another replica may have the entry.
     Repairable,
-    /// The lane has a single replica, or a repair was abandoned.
+    /// The entry cannot be repaired, because the lane has a single replica or a repair was abandoned.
     Permanent,
 }
 
@@ -51,7 +51,8 @@ enum MissingRangeState {
 }
 
 impl Damage {
-    /// `scrub_position` is how far the scrub pass had progressed, according to the manifest.
+    /// Called when recovery has finished. `scrub_position` is how far the scrub pass had progressed, according to the
+    /// manifest.
     pub fn on_recovered(
         &mut self,
         missing_range: Option<MissingRange>,
@@ -67,7 +68,7 @@ impl Damage {
         self.missing_range != MissingRangeState::None
     }
 
-    /// Returns `None` if the entry is not known to be corrupt.
+    /// Whether a corrupt entry can still be repaired. Returns `None` if the entry is not known to be corrupt.
     pub fn is_repairable(&self, lsn: Lsn) -> Option<bool> {
         self.corrupt.get(&lsn).map(|kind| *kind == Corruption::Repairable)
     }
@@ -105,8 +106,8 @@ impl Damage {
         corrupt.find(|(_, kind)| **kind == Corruption::Repairable).map(|(lsn, _)| *lsn)
     }
 
-    /// Records that a durable entry is corrupt. This is not persisted, because the next recovery or read will find it
-    /// again.
+    /// Records that a durable entry is corrupt. The information is not persisted, because the next recovery or read
+    /// will find the corruption again.
     pub fn on_corrupt(&mut self, common: &mut Common, segments: &Segments, lsn: Lsn) {
         if self.corrupt.contains_key(&lsn) {
             return;
@@ -120,7 +121,7 @@ impl Damage {
     }
 
     /// Called when a single-partition read has hit damage in this segment. Searches the segment for the corrupt entry,
-    /// since another replica may have it.
+    /// because another replica may have an intact version of that entry.
     pub fn locate(&mut self, common: &Common, segments: &Segments, tail: &Tail, sequence: u64) {
         let active = segments.active().filter(|active| active.sequence == sequence);
         let (first, end) = match (segments.find_sealed(sequence), active) {
@@ -129,7 +130,8 @@ impl Damage {
             (None, Some(active)) => (active.first_lsn, tail.durable_end),
             (None, None) => return,
         };
-        // If a corrupt entry is known here, its repair checks the whole segment anyway.
+        // If this segment already has a known corrupt entry, no search is needed, because the repair of that entry
+        // checks the whole segment.
         if first < end && self.next_corrupt(first).is_none_or(|corrupt| corrupt >= end) {
             self.scrub.search(sequence, first, end);
         }
@@ -195,7 +197,7 @@ impl Damage {
         self.has_cleaner = !is_dormant;
 
         // A repair may wait a long time for a replica that is down. Cancel a waiting repair if an older segment needs
-        // one.
+        // to be repaired.
         let first = self.next_repairable().filter(|_| !is_dormant);
         let yields = |repair: &mut Box<Repair>| {
             repair.is_waiting() && first.is_some_and(|lsn| lsn < repair.target().first)
@@ -308,8 +310,8 @@ impl Damage {
             }
         }
 
-        // Report any progress, even if the repair gave up later. If there was none, drop the missing range so that the
-        // repair is not retried. The log then ends before that range.
+        // Report any progress, even if the repair gave up later. If the repair made no progress, drop the missing range
+        // so that the repair is not retried. The log then ends before that range.
         if repair.counts().rewritten > 0 || repair.is_missing_range_filled() {
             if is_missing_range {
                 self.missing_range = MissingRangeState::Repaired;
@@ -335,7 +337,7 @@ impl Damage {
             .push_back(LogEvent::Unrepairable { lsn, sequence: segments.sequence_of(lsn) });
     }
 
-    /// Abandons the repair: the log continues without the missing entries, or closes.
+    /// Abandons the repair, because the log is closing or is continuing without the missing entries.
     pub fn abandon_repair(&mut self, memory: &mut dyn Memory) {
         self.missing_range = MissingRangeState::None;
         if let Some(repair) = &mut self.repair {
@@ -352,7 +354,7 @@ impl Damage {
         repair.is_some_and(|repair| repair.target().sequence == sequence)
     }
 
-    /// Forgets the corrupt entries of a segment that is dropped or replaced.
+    /// Forgets the corrupt entries in a segment that is being dropped or replaced.
     pub fn forget_segment(&mut self, memory: &mut dyn Memory, sealed: &SealedSegment) {
         self.corrupt.retain(|lsn, _| *lsn < sealed.first_lsn || sealed.end_lsn <= *lsn);
         self.needs_rewrite.take_if(|(lsn, _)| !self.corrupt.contains_key(lsn));
@@ -363,7 +365,7 @@ impl Damage {
     }
 }
 
-/// A sealed segment that should hold the entries from `first` up to `end`.
+/// Returns the repair target for a sealed segment that should hold the entries from `first` up to `end`.
 fn target_of(sealed: &SealedSegment, first: Lsn, end: Lsn) -> Target {
     let SealedSegment { sequence, file, nonce, write_groups_end, .. } = *sealed;
     let end_position = write_groups_end;

@@ -54,7 +54,7 @@ impl DamageFinder {
         }
 
         let is_next = write_group.first_lsn == self.next;
-        // There is a gap in the LSNs, so the missing entries were between the last intact write group and this one.
+        // There is a hole in the LSNs, so the missing entries were between the last intact write group and this one.
         if write_group.first_lsn > self.next
             && (write_group.is_whole() || write_group.header.is_some())
         {
@@ -70,15 +70,16 @@ impl DamageFinder {
             self.next = self.end;
             return;
         }
-        // Ignore a write group that is stale, or that has no header to prove its position. If entries are missing, a
-        // later write group will mark the end of the damaged range.
+        // Ignore a write group that is stale, or that has no header to prove where the group belongs. If entries are
+        // missing, a later write group will mark the end of the damaged range.
         if !is_next {
             return;
         }
 
         let is_local = write_group.end_lsn == write_group.first_lsn;
-        // Skip an intact write group. Also skip a damaged one that has only local entries, since no other replica could
-        // supply those. This requires its header, which says where the group ends.
+        // Skip an intact write group. Also skip a damaged group that has only local entries, because no other replica
+        // could supply them. Skipping a damaged group requires a readable group header, which says where the group
+        // ends.
         if write_group.is_whole() || is_local && write_group.header.is_some() {
             self.next = write_group.end_lsn;
             self.position = write_group.end_position;
@@ -144,7 +145,7 @@ impl DamageFinder {
         Epoch(self.epoch_before)
     }
 
-    /// Continues after a rebuilt write group of this size.
+    /// Continues the search after a rebuilt write group of this size.
     pub fn go_on_behind(&mut self, rebuild: &Rebuild, bytes: u64) {
         self.next = rebuild.end();
         self.position = rebuild.position() + bytes;

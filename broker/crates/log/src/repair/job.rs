@@ -81,7 +81,8 @@ impl Repair {
             return self.rebuild_write_group(cx);
         }
 
-        // The finder detects a write group that is damaged or does not continue the previous one.
+        // Pass each scanned write group to the finder, which detects a group that is damaged or does not continue the
+        // previous group.
         let finder = &mut self.finder;
         self.scanner.feed(part.position, &part.bytes, &mut |item| {
             if let Item::End(write_group) = item {
@@ -104,8 +105,8 @@ impl Repair {
             return;
         };
 
-        // If the end of the damaged range is unknown, the range extends to the end of the file. Most of that is unused,
-        // so read only its beginning.
+        // If the end of the damaged range is unknown, the range extends to the end of the file. Most of that space is
+        // unused, so read only the beginning of the range.
         let bytes = if range.is_closed { range.room } else { range.room.min(TAIL_BYTES) };
         let known = self.finder.epoch().map(|epoch| Epochs::of_one(Epoch(epoch)));
         let epochs = self.target.epochs.clone().or(known);
@@ -128,8 +129,8 @@ impl Repair {
         self.read(cx, position, bytes);
     }
 
-    /// Overwrites an unreadable block that contained no entries with zeros. This makes the block readable again, so
-    /// that larger reads that include it no longer fail.
+    /// Writes zeros to an unreadable block that contained no entries. This makes the block readable again, so that
+    /// larger reads that span the block no longer fail.
     fn write_zeros(&mut self, cx: &mut RepairContext<'_, '_>, at: usize) {
         let position = self.bad_blocks.swap_remove(at);
         self.bad_blocks.retain(|block| *block != position);
@@ -147,8 +148,8 @@ impl Repair {
 
         match rebuild.advance(&source[old.range()], &mut target[..self.new_bytes as usize]) {
             // Recovery found this damage (`is_missing_range`), so the log serves no entry beyond it, not even the ones
-            // repaired so far. Another replica may need those for its own repair. So stop here, and continue after the
-            // log has been reopened.
+            // repaired so far. Another replica may need the repaired entries for its own repair. So stop here, and
+            // continue after the log has been reopened.
             Next::EntryMissing { .. }
                 if self.target.is_missing_range && self.counts.rewritten > 0 =>
             {
@@ -170,7 +171,8 @@ impl Repair {
                 self.new_bytes = 0;
                 cx.common.counters.bytes_repaired += bytes;
 
-                // The entries may be at different positions now, and the write heals the bad blocks that it covers.
+                // Forget the cached positions, because the rebuilt entries may have moved. The write also makes any bad
+                // blocks that it covers readable again.
                 cx.reads.forget_positions(cx.io.memory, self.target.sequence);
                 let written = position..position + bytes;
                 self.bad_blocks.retain(|block| !written.contains(block));
@@ -179,7 +181,8 @@ impl Repair {
         }
     }
 
-    /// Accepts the missing entry from another replica. Returns false if it is not the entry that was here.
+    /// Accepts the missing entry from another replica. Returns false if the supplied entry is not the one that this
+    /// replica had.
     pub fn fill_missing(&mut self, cx: &mut RepairContext<'_, '_>, entry: Piece) -> bool {
         let Some((_, known)) = self.missing_entry else { return false };
         let Some(bytes) = self.bytes_with(entry.len as usize) else { return false };
@@ -208,8 +211,9 @@ impl Repair {
         }
     }
 
-    /// Marks the missing entry as lost, because no replica has it. `header` is its header, if another replica still has
-    /// that. Returns false and leaves the range unchanged if the marker does not fit or no header is known.
+    /// Marks the missing entry as lost, because no replica has it. `header` is the entry's header, if another replica
+    /// can still read it. Returns false and leaves the range unchanged if the marker does not fit or no header is
+    /// known.
     pub fn mark_lost(
         &mut self,
         cx: &mut RepairContext<'_, '_>,

@@ -60,9 +60,9 @@ pub struct Target {
     pub epochs: Option<Epochs>,
     /// Entries that are known to be corrupt.
     pub corrupt: Vec<Lsn>,
-    /// Whether recovery found the damage, and has not read the entries after it.
+    /// Whether recovery found the damage. In that case, the entries after the damage have not been loaded into the log.
     pub is_missing_range: bool,
-    /// The cleaner wrote the segment, so other replicas may have different bytes under the same LSNs.
+    /// Whether the cleaner wrote the segment. If so, other replicas may have different bytes under the same LSNs.
     pub is_rewritten: bool,
 }
 
@@ -111,7 +111,7 @@ pub struct RepairCounts {
 }
 
 impl RepairCounts {
-    /// Counts the entries, and tells the shard that the segment is repaired.
+    /// Adds these counts to the log's counters, and tells the shard that the segment is repaired.
     pub fn report(self, common: &mut Common, sequence: u64, needs_reopen: bool) {
         let Self { filled, marked_lost, .. } = self;
         common.counters.entries_repaired += filled;

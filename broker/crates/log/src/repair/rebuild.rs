@@ -27,14 +27,14 @@ use crate::state::epochs::Epochs;
 pub struct DamagedRange {
     pub lane: LaneId,
     pub nonce: u64,
-    /// File position of its first block.
+    /// File position of the range's first block.
     pub position: u64,
-    /// Bytes up to the next intact write group.
+    /// Number of bytes from the start of the range to the next intact write group.
     pub room: u64,
     /// Entries that belong here: from `first` up to `end`.
     pub first: Lsn,
     pub end: Lsn,
-    /// The log was truncated at this LSN. No other replica has the entries from here on, and no reader wants them.
+    /// The log was truncated at this LSN. No other replica has the entries from here on, and no reader needs them.
     pub void_from: Lsn,
     /// Whether the range is known to end at the next intact write group and to hold only these entries. If so, any
     /// space left after the rebuilt entries is zeroed.
@@ -50,7 +50,7 @@ pub struct DamagedRange {
 /// Next step of the rebuild.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Next {
-    /// The write group is complete. `bytes` have to be written, in whole blocks.
+    /// The write group is complete. `bytes` is the amount to write, in whole blocks.
     Whole { bytes: u64 },
     /// This entry is missing. `header` is its header, if that is readable.
     EntryMissing { lsn: Lsn, header: Option<EntryHeader> },
@@ -83,21 +83,21 @@ pub struct Rebuild {
 
 /// Whether the read position in the damaged bytes is known to be an entry boundary.
 ///
-/// With an intact write group header, each entry's size gives the position of the next one. Without it, the damage may
-/// have hidden the end of a write group and its padding. A computed position is then only a guess, until the header of
-/// an entry from another replica matches the bytes at that position.
+/// With an intact write group header, each entry's size gives the position of the next one. Without that header, the
+/// damage may have hidden the end of a write group and its padding. A computed position is then only a guess, until the
+/// header of an entry from another replica matches the bytes at that position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Boundary {
     /// The previous entry ended here.
     Certain,
     /// Another replica has supplied the previous entry. If the damaged bytes have the same header where that entry
-    /// should begin, the position after it is a confirmed boundary.
+    /// should begin, the position after that entry is a confirmed boundary.
     Behind(EntryHeader),
     Unknown,
 }
 
 impl Rebuild {
-    /// `epoch` is the epoch of the entry before the range.
+    /// Starts rebuilding a range. `epoch` is the epoch of the entry before the range.
     pub fn new(range: DamagedRange, epochs: Option<Epochs>, epoch: Epoch) -> Self {
         let next = range.first;
         let boundary = if range.header.is_some() { Boundary::Certain } else { Boundary::Unknown };
@@ -153,14 +153,14 @@ impl Rebuild {
         while !self.is_over() {
             let Some((header, at)) = self.find(old) else {
                 if self.next >= self.range.end.min(self.range.void_from) {
-                    // A local or truncated entry, which no other replica has.
+                    // The unreadable entry is local or was truncated, so no other replica can supply it.
                     return Next::Wrong;
                 }
                 return Next::EntryMissing { lsn: self.next, header: None };
             };
             if at != self.source && self.count > 0 {
                 // The entry belongs to the next write group, so end the range here and leave that group in place. If
-                // its entries were moved, a power failure during the write could lose all of them.
+                // that group's entries were moved, a power failure during the write could lose all of them.
                 self.range.end = self.next;
                 self.range.is_closed = false;
                 break;
@@ -305,7 +305,8 @@ impl Rebuild {
         None
     }
 
-    /// Adds a missing entry from another replica. Returns false if it is not the entry that was here.
+    /// Adds a missing entry from another replica. Returns false if the supplied entry is not the one that this replica
+    /// had.
     pub fn fill_missing(
         &mut self,
         known: Option<&EntryHeader>,
@@ -316,7 +317,8 @@ impl Rebuild {
         let body = entry.get(ENTRY_HEADER_BYTES..ENTRY_HEADER_BYTES + header.body_len as usize);
         let Some(body) = body.filter(|body| header.check_body(body).is_ok()) else { return false };
         let is_it = known.is_none_or(|known| *known == header) && self.may_be_next(&header);
-        // Only a digest or an epoch can prove that it is the same entry.
+        // Only the write group's digest or the entry's epoch can prove that the supplied entry is the one that this
+        // replica had.
         let is_provable = known.is_some() || self.epochs.is_some() || self.range.header.is_some();
         // A gap entry stands for entries that a cleaner has removed, and each replica cleans independently. Only the
         // digest in the write group header can prove that this replica had the same gap.
@@ -337,8 +339,8 @@ impl Rebuild {
         }
     }
 
-    /// Adds an entry that is lost on all replicas: its header, and a body that says so. Returns false if the body is
-    /// too short for that.
+    /// Adds an entry that is lost on all replicas. The entry keeps its header, and its body is replaced with a
+    /// lost-entry marker. Returns false if the body is too short to hold the marker.
     pub fn mark_lost(&mut self, header: &EntryHeader, new: &mut [u8]) -> bool {
         let is_put = self.put_lost(header, new);
         if is_put {
@@ -357,7 +359,7 @@ impl Rebuild {
     fn put(&mut self, header: &EntryHeader, body: &[u8], new: &mut [u8]) -> bool {
         let bytes = header.entry_bytes();
         let end = self.target + bytes;
-        // The new write group must not extend into the intact one after it.
+        // The new write group must not extend into the intact write group that follows.
         let room = match &self.range.header {
             Some(header) => header.length as usize,
             None => self.range.room as usize,
@@ -400,8 +402,8 @@ impl Rebuild {
 
     /// Completes the write group by writing the header before the entries and zeros after them.
     fn finish(&mut self, new: &mut [u8]) -> Next {
-        // If the rebuilt entries have moved, the segment's index may point into the middle of one, and a reader would
-        // accept any valid header that it finds there. So if a record contains something that looks like an entry
+        // If the rebuilt entries have moved, the segment's index may point into the middle of an entry, and a reader
+        // would accept any valid header that it finds there. So if a record contains something that looks like an entry
         // header, give up on the in-place repair. The whole segment is then replaced instead.
         let is_in_place = self.range.is_one_write_group
             || self.boundary == Boundary::Certain && self.source == self.target;

@@ -51,7 +51,7 @@ pub struct Scrub {
 #[derive(Clone, Copy, Debug)]
 struct CompletedRead {
     at: Monotonic,
-    /// Includes write group padding, which can be many times the size of the entries.
+    /// Bytes read from the disk. This includes write group padding, which can be many times the size of the entries.
     disk_bytes: u64,
     /// How many bytes of the log the read verified. This is less than `disk_bytes` if the read ends within an entry,
     /// which the next read then rereads.
@@ -84,7 +84,7 @@ impl Scrub {
 
     /// Searches a segment, which has the entries from `first` up to `end`, for a corrupt entry.
     pub fn search(&mut self, sequence: u64, first: Lsn, end: Lsn) {
-        // A segment in which the last search found nothing is not searched again right away.
+        // Do not search the same segment again right away if the last search found nothing in it.
         if self.searched != Some(sequence) {
             self.searched = Some(sequence);
             self.search = Some(first..end);
@@ -113,7 +113,8 @@ impl Scrub {
         now: Monotonic,
     ) -> Option<Lsn> {
         if let Some(search) = self.search.take() {
-            // Only a search continues into the durable part of the active segment.
+            // The durable part of the active segment is read only by a search for a corrupt entry, not by the regular
+            // pass.
             let in_active = segments.active_first_lsn().map(|first| first.max(search.start));
             let from = next_sealed_entry(segments, tail, search.start).or(in_active);
             self.search = from.map(|from| from..search.end).filter(|rest| !rest.is_empty());
@@ -141,7 +142,7 @@ impl Scrub {
         let next = sealed
             .map(|sealed| if position < sealed.end_lsn { position } else { sealed.first_lsn });
 
-        // The pass is over if retention has deleted all the segments that it had left to read.
+        // The pass is over if retention has deleted all the segments that the pass had yet to read.
         if next.is_none() {
             self.end_pass(common, now);
         }
@@ -206,9 +207,9 @@ impl Scrub {
             LaneRead::Ready { end, .. } => end.max(from.next()),
             LaneRead::Unreadable { lsn, .. } => {
                 common.counters.scrub_corrupt_entries += 1;
-                // If the cleaner has rewritten this segment, skip the rest of it, which the repair checks anyway. Such
-                // a segment has gap entries, and a corrupt gap would be reported once for each of the many LSNs that it
-                // covers.
+                // If the cleaner has rewritten this segment, skip the rest of the segment, which the repair checks
+                // anyway. Such a segment has gap entries, and a corrupt gap would be reported once for each of the many
+                // LSNs that it covers.
                 let rewritten =
                     segments.sealed_with(lsn).filter(|sealed| sealed.replaces_through.is_some());
                 rewritten.map_or(lsn.max(from).next(), |sealed| sealed.end_lsn)
@@ -249,8 +250,8 @@ fn estimate_bytes(segments: &Segments, entries: Range<Lsn>) -> u64 {
     (u128::from(sealed.write_groups_end) * u128::from(count) / u128::from(total)) as u64
 }
 
-/// Returns the pause after a read. It is the fraction of the scrub interval that corresponds to the fraction of the log
-/// that was read, or longer if the disk's rate limit requires it.
+/// Returns the pause after a read. If the read covered a certain fraction of the log, the pause is the same fraction of
+/// the scrub interval. The pause is longer if the disk's rate limit requires that.
 fn pause_after(read: CompletedRead, common: &Common, segments: &Segments) -> Nanos {
     let config = &common.config;
     let log_bytes: u64 = segments.sealed().iter().map(|sealed| sealed.write_groups_end).sum();

@@ -1,6 +1,6 @@
 //! Applies retention to the records that exist only in the bucket, below the local start offsets. The [`Retainer`] sees
-//! only local segments, so the leader also searches the bucket's catalogs periodically. Both merely request new log
-//! start offsets. Each counts only the bytes in its own tier, so no byte is counted twice.
+//! only local segments, so the leader also searches the bucket's catalogs periodically. Both searches merely request
+//! new log start offsets. Each search counts only the bytes in its own tier, so no byte is counted twice.
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Now};
@@ -89,7 +89,8 @@ impl BucketExpiry {
     }
 }
 
-/// Returns `None` if the partition has no retention, or no live records below its local start offset.
+/// Returns the input for the search in one partition, or `None` if the partition has no retention or no live records
+/// below its local start offset.
 fn expiring(partition: &Partition) -> Option<Expiring> {
     let retention = partition.retention.filter(|_| partition.has_evicted())?;
 

@@ -35,11 +35,11 @@ const FOOTERS_PER_ENTRY: usize = 16;
 
 #[derive(Debug, Default)]
 pub struct Retainer {
-    /// Log starts for the leader's next entry.
+    /// The new log start offsets that the leader will put into its next log start entry.
     wanted: BTreeMap<PartitionId, Offset>,
 
     footer: Footer,
-    /// Footers read since the first log start was added to `wanted`.
+    /// Number of footers read since the first log start offset was added to `wanted`.
     footers_read: usize,
 }
 
@@ -52,7 +52,7 @@ enum Footer {
         sequence: u64,
         slot: Slot,
     },
-    /// The index is empty if the footer is unreadable.
+    /// The footer has been read. `index` is empty if the footer was unreadable.
     Read {
         nonce: u64,
         index: SegmentIndex,
@@ -100,7 +100,7 @@ impl Retainer {
         !self.wanted.is_empty()
     }
 
-    /// Clears the wanted log starts, because they were appended or this replica is not the leader.
+    /// Clears the wanted log start offsets, because they have been appended or because this replica is not the leader.
     pub fn clear_wanted(&mut self) {
         self.wanted.clear();
         self.footers_read = 0;
@@ -110,7 +110,7 @@ impl Retainer {
         matches!(self.footer, Footer::Reading { sequence, .. } if sequence == segment)
     }
 
-    /// Finds the expired records. May issue a footer read, and is then called again when the read completes.
+    /// Finds the expired records. If this issues a footer read, it is called again when the read completes.
     pub fn find_expired(
         &mut self,
         common: &mut Common,
@@ -147,8 +147,8 @@ impl Retainer {
             let len = blocks(trailer.index_bytes()) as u32;
             let file = sealed.file;
             let slot = io.memory.allocate(len as usize);
-            // `due` holds back the wanted log starts while a footer is in use. A read counts against the limit only if
-            // it delays such a log start.
+            // `due` holds back the wanted log start offsets while a footer is in use. So a footer read counts against
+            // the limit only if there are such offsets, because only then does the read delay anything.
             self.footers_read += usize::from(self.has_wanted());
             self.footer = Footer::Reading { sequence: needed, slot };
             common.request(io, Purpose::Retention, DiskRequest::Read { file, position, slot, len });
@@ -281,8 +281,8 @@ impl Retainer {
             corrected_time_max(steps, Lsn(index_entries[at].lsn)..next, index_entries[at].time, now)
         };
 
-        // The log start offset moves to the first index entry that has not expired. Caching its time lets the next
-        // ticks skip this search.
+        // The log start offset moves to the first index entry that has not expired. Cache that index entry's time, so
+        // that the next ticks can skip this search.
         let oldest = (first..index_entries.len()).find(|at| time_of(*at) >= cutoff);
         if oldest.unwrap_or(index_entries.len()) > first {
             self.request(

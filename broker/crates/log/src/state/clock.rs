@@ -32,7 +32,7 @@ const STEPS_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LaneClock {
     /// The lane's time minus the monotonic time, in ms. `None` until this replica has appended an entry or received a
-    /// fresh one.
+    /// recently written entry.
     offset_ms: Option<i64>,
 }
 
@@ -54,7 +54,7 @@ impl LaneClock {
             None => last,
         };
 
-        // Follow drift immediately, so that it never adds up to a jump.
+        // Follow drift immediately, so that small differences never add up to a jump.
         let time = if wall.abs_diff(expected) <= DRIFT_MS_MAX { wall } else { expected };
         self.offset_ms = Some(time.saturating_sub(monotonic));
         time
@@ -64,7 +64,7 @@ impl LaneClock {
 /// Whether a pause of this many ms since the last entry counts as elapsed time rather than as a jump.
 pub fn is_downtime(pause_ms: i64, steps: &[ClockStep]) -> bool {
     // If the last step set the clock back by an hour, a pause of an hour or more may just be the clock returning to the
-    // correct time. Treat it as a jump, so that it does not age the records.
+    // correct time. Treat such a pause as a jump, so that it does not count toward the age of the records.
     let may_undo_jump = steps.last().is_some_and(|step| {
         step.jump_ms < 0 && pause_ms.saturating_add(step.jump_ms) >= -DRIFT_MS_MAX.cast_signed()
     });
@@ -75,7 +75,8 @@ fn monotonic_ms(now: Now) -> i64 {
     (now.monotonic.0 / 1_000_000) as i64
 }
 
-/// Adds the latest step. If there are too many, merges the oldest two in a way that makes no entry older.
+/// Adds the latest clock step. If there are then too many steps, merges the oldest two in a way that makes no entry
+/// appear older.
 pub fn push_step(steps: &mut Vec<ClockStep>, step: ClockStep) {
     if steps.len() >= STEPS_MAX {
         let oldest = steps.remove(0);
@@ -120,7 +121,7 @@ pub fn corrected_time_max(steps: &[ClockStep], lsns: Range<Lsn>, time_max: i64, 
 }
 
 /// Returns an LSN below which all entries are known to be older than `time`, because they precede a backward clock jump
-/// that happened before `time`. Their own append times may be later.
+/// that happened before `time`. This holds even if the append times of those entries are later than `time`.
 pub fn first_lsn_at(steps: &[ClockStep], time: i64) -> Lsn {
     jumps_back(steps).find(|(_, at)| *at < time).map_or(Lsn(0), |(lsn, _)| lsn)
 }

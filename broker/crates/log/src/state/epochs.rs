@@ -26,7 +26,7 @@ impl Epochs {
         self.list.len()
     }
 
-    /// Epoch of the last entry. 0 if there is none.
+    /// Epoch of the last entry, or 0 if the log has no entries.
     pub fn last(&self) -> Epoch {
         self.list.last().map_or(Epoch(0), |(epoch, _)| *epoch)
     }

@@ -50,7 +50,7 @@ impl Owners {
         self.accounts.iter().max_by_key(|(_, held)| **held).map(|(owner, _)| owner)
     }
 
-    /// Upper bound on the size of the names in a checkpoint. 0 if no owner is known.
+    /// Upper bound on the size of the owner names in a checkpoint, in bytes. It is 0 if no owner is known.
     pub fn name_bytes(&self) -> usize {
         self.name_bytes
     }
@@ -73,8 +73,8 @@ impl Owners {
     pub fn displaced_by(&self, writer: &Account) -> Account {
         let own_tenant = writer.tenant();
         let tenant = much_larger(self.tenants.iter(), self.held_by_tenant(&own_tenant));
-        // If another tenant is much larger, its largest account must lose the item, so compare that account against a
-        // count of 0. Otherwise, compare the writer with the other accounts of its own tenant.
+        // If another tenant is much larger, that tenant's largest account must lose the item, so compare that account
+        // against a count of 0. Otherwise, compare the writer with the other accounts of its own tenant.
         let own_count = if tenant.is_some() { 0 } else { self.held_by(writer) };
 
         // A user has only one account, so that account loses the item. An address can have several accounts, one per
@@ -88,7 +88,7 @@ impl Owners {
     }
 }
 
-/// The largest holder, if it has more than twice `own_count`.
+/// Returns the holder with the most items, if that holder has more than twice `own_count` items.
 fn much_larger<'a, K>(
     holders: impl Iterator<Item = (&'a K, &'a usize)>,
     own_count: usize,
@@ -97,7 +97,8 @@ fn much_larger<'a, K>(
     (*count > 2 * own_count).then_some(largest)
 }
 
-/// Decrements a count, and removes it at zero. Returns whether it was removed.
+/// Decrements the count for `key`, and removes the key when its count reaches zero. Returns whether the key was
+/// removed.
 pub fn decrement<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) -> bool {
     let Some(count) = counts.get_mut(key) else { return false };
     *count -= 1;

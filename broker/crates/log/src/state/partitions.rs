@@ -22,7 +22,7 @@ pub struct CachedEntry {
     pub start: u32,
     pub len: u32,
     pub time: i64,
-    /// The body is lost on all replicas, and only a placeholder remains.
+    /// Whether the body is lost on all replicas, so that only a placeholder remains.
     pub is_lost: bool,
 }
 
@@ -50,7 +50,7 @@ pub struct ActivePart {
 #[derive(Clone, Copy, Debug)]
 pub struct Part {
     pub partition: PartitionId,
-    /// Number of index entries in this part and all earlier ones.
+    /// Total number of index entries in this part and in all earlier parts of the segment.
     pub index_entry_end: u32,
     pub first: u64,
     pub next: u64,
@@ -77,7 +77,8 @@ pub struct Expiry {
 #[derive(Debug)]
 pub struct Partition {
     pub id: PartitionId,
-    /// `None` until the shard has opened the partition. Until then none of its data expires.
+    /// The partition's retention limits, or `None` until the shard has opened the partition. No data expires while this
+    /// is `None`.
     pub retention: Option<Retention>,
     pub deleted: bool,
     /// Whether the batches hold the state of groups or queues, and may therefore use the disk reserve.
@@ -90,15 +91,15 @@ pub struct Partition {
     pub local_start: Offset,
     /// Local start in the latest lane checkpoint, which may not be committed yet.
     pub local_start_announced: Offset,
-    /// Covers the offsets that are corrupt on the disks, and are therefore read from the remote log.
+    /// The range of offsets that are corrupt on the disks, and are therefore read from the remote log.
     pub corrupt: Option<Box<Range<Offset>>>,
     pub next_offset: Offset,
     pub high_watermark: Offset,
-    /// Used by recovery: LSN of the last entry found for this partition.
+    /// LSN of the last entry that recovery has found for this partition. Only recovery uses this field.
     pub seen_lsn: Lsn,
     /// Stored bytes in all segments.
     pub bytes: u64,
-    /// The newest entries, contiguous up to `next_offset`.
+    /// The partition's newest entries, which are in the tail cache. They are contiguous up to `next_offset`.
     pub cached: VecDeque<CachedEntry>,
     pub active: ActivePart,
     pub expiry: Expiry,
@@ -174,8 +175,8 @@ impl Partition {
         if self.deleted { u64::MAX } else { self.log_start.max(self.local_start).0 }
     }
 
-    /// Estimates how many bytes have expired in a run of batches that covers `offsets` and takes up `bytes`. The result
-    /// is exact if none or all of the batches have expired.
+    /// Estimates the expired bytes in a run of batches that covers `offsets` and has a total size of `bytes`. The
+    /// result is exact if none or all of the batches have expired.
     pub fn expired_share(&self, offsets: Range<u64>, bytes: u64) -> u64 {
         let expired = self.expired_end().min(offsets.end).saturating_sub(offsets.start);
         (u128::from(bytes) * u128::from(expired)
@@ -198,7 +199,7 @@ pub struct Partitions {
     /// recovery lost entries and cannot tell which partitions they belonged to.
     pub offset_floor: Offset,
     by_id: BTreeMap<PartitionId, u32>,
-    /// Deleted partitions without any data. Checkpoints and footers no longer list them.
+    /// Number of deleted partitions that have no data left. Checkpoints and footers no longer list such partitions.
     gone: usize,
 }
 
@@ -248,7 +249,7 @@ impl Partitions {
         }
     }
 
-    /// Forces each partition's age to be looked up again, since the clock may have jumped.
+    /// Forces the age of each partition's oldest batches to be looked up again, since the clock may have jumped.
     pub fn forget_ages(&mut self) {
         self.list.iter_mut().for_each(|partition| partition.expiry.oldest_time = None);
     }
@@ -287,8 +288,8 @@ impl Partitions {
         let floor = self.offset_floor;
         let partition = self.ensure(id);
         if is_new {
-            // The partition may not really be new: all its entries may have been lost. Start at the floor, so that no
-            // offset is used twice (I4).
+            // The partition may not really be new: all its entries may have been lost. Start at `offset_floor`, so that
+            // no offset is used twice (I4).
             partition.next_offset = floor;
             partition.high_watermark = floor;
         }
@@ -305,8 +306,8 @@ impl Partitions {
         let image = |partition: &Partition| PartitionImage {
             partition: partition.id.0,
             deleted: u32::from(partition.deleted),
-            // Include the announced log start, even if it is uncommitted. The entry that announced it precedes this
-            // snapshot, so a recovery that starts from the snapshot would otherwise miss it.
+            // Include the announced log start, even if it is uncommitted. The announcing entry precedes this snapshot,
+            // so a recovery that starts from the snapshot would otherwise miss the new log start.
             log_start: partition.log_start.max(partition.log_start_announced).0,
             next_offset: partition.next_offset.0,
         };

@@ -32,21 +32,21 @@ pub struct ReplicaState {
     /// Whether this log appended the current epoch's start entry itself, rather than copying it from a leader. In a
     /// replicated lane, this means that the replica is the leader and accepts appends.
     is_leading: bool,
-    /// The leader's log must not grow now, for example during a leadership transfer.
+    /// Whether the leader's log must not grow at the moment, for example during a leadership transfer.
     are_own_appends_held: bool,
-    /// A follower's disk is full, so the leader evicts early.
+    /// Whether a follower's disk is full. If so, the leader evicts records from the local disks early.
     is_follower_full: bool,
     /// Highest epoch in which this log may hold entries. Entries from a later epoch are rejected.
     accepted: Epoch,
     /// Set if this replica has lost entries that it may have acknowledged. Those entries are all below this position.
-    /// Every new segment header records the position until the leader has replaced them.
+    /// Every new segment header records the position until the leader has replaced the lost entries.
     unreplaced: Option<Position>,
     /// Every entry below this LSN is durable on a quorum. May be above this log's durable end.
     committed: Lsn,
     /// End of the log when recovery finished. Entries below it are not necessarily committed, so they may still be
     /// truncated.
     recovered_end: Lsn,
-    /// LSN of a committed lane checkpoint that this follower had no space to copy.
+    /// LSN of a committed lane checkpoint that this follower has learned of, but had no disk space to copy.
     adopted_end: Lsn,
     /// High watermarks that take effect when their entry is committed, in LSN order.
     uncommitted: VecDeque<Uncommitted>,
@@ -142,7 +142,7 @@ impl ReplicaState {
         self.committed = self.committed.max(end);
     }
 
-    /// Every entry below this LSN is committed, and durable here.
+    /// Returns the commit index. Every entry below this LSN is committed, and is durable on this replica.
     pub fn commit_index(&self, config: &LogConfig, tail: &Tail) -> Lsn {
         if !config.replicated || is_planted(Bug::UncommittedServed) {
             return tail.durable_end;

@@ -133,7 +133,7 @@ pub fn adopt_committed(partitions: &mut Partitions, body: &[u8]) {
         for (id, start) in log_start::decode(body).into_iter().flatten() {
             let Some(at) = partitions.find(id) else { continue };
             let partition = &mut partitions.list[at as usize];
-            // The follower may be so far behind that the leader's start is beyond its last record.
+            // The follower may be so far behind that the leader's start is beyond the follower's last record.
             let start = start.min(partition.high_watermark);
             let own = start_of(partition);
             *own = start.max(*own);

@@ -16,7 +16,7 @@ pub struct Tail {
     pub next_lsn: Lsn,
     /// Every entry below this LSN is durable on this broker's disk.
     pub durable_end: Lsn,
-    /// Epoch of the next entry that is appended here.
+    /// Epoch of the next entry that this replica appends.
     pub epoch: Epoch,
     /// The epochs of all entries.
     pub epochs: Epochs,

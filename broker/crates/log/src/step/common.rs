@@ -17,9 +17,10 @@ use super::nonces::SegmentNonces;
 /// Why a disk request was issued. Determines which part of the log handles its completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// Number of the write group.
+    /// The write of the write group with this number.
     WriteGroupWrite(u64),
-    /// Number of the fsync, from [`Pipeline::next_flush`](crate::write::flush::Pipeline::next_flush).
+    /// The fsync with this number, which comes from
+    /// [`Pipeline::next_flush`](crate::write::flush::Pipeline::next_flush).
     WriteGroupFlush(u64),
     ZeroFill,
     Prepare,
@@ -58,7 +59,7 @@ pub struct Common {
     pub config: LogConfig,
     pub counters: LogCounters,
     pub events: VecDeque<LogEvent>,
-    /// After a failure the log writes nothing more.
+    /// Why the log has failed, if it has. After a failure the log writes nothing more.
     pub failure: Option<LogFailure>,
     /// Free bytes on the disk at the last check.
     pub free_bytes: Option<u64>,

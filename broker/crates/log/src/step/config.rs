@@ -17,7 +17,7 @@ use super::settings::LogSettings;
 /// A partition's retention limits, by time and by size. The size limit may be exceeded by up to one segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Retention {
-    /// Time since the append, in ms, after which an entry expires. `None` means never.
+    /// Time since the append after which an entry expires, in ms. If `None`, entries never expire by age.
     pub age_ms: Option<u64>,
     /// Stored bytes to keep for the partition. `None` means no limit.
     pub bytes: Option<u64>,
@@ -44,26 +44,26 @@ pub struct Compaction {
 /// Which records the cleaner removes from the middle of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Thinning {
-    /// Records that a later one with the same key supersedes.
+    /// Removes a record if a later record has the same key.
     ByKey(Compaction),
-    /// Records that the state partition lists as [removed jobs](corelog_base::removed_jobs).
+    /// Removes the records that the state partition lists as [removed jobs](corelog_base::removed_jobs).
     FinishedJobs,
-    /// Only the records of aborted transactions. (The other two policies remove those records too.) The log selects
-    /// this policy automatically.
+    /// Removes only the records of aborted transactions. (The other two policies remove those records too.) The log
+    /// selects this policy automatically.
     AbortedRecords,
 }
 
 /// Where the records of a partition are kept, if the cluster has a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Tiering {
-    /// On the disks and in the backup. For partitions from which the cleaner removes records, and for partitions that
-    /// hold state.
+    /// The records are kept on the disks and in the backup. This is used for partitions from which the cleaner removes
+    /// records, and for partitions that hold state.
     #[default]
     Backup,
-    /// On the disks and in the remote log.
+    /// The records are kept on the disks and in the remote log.
     Copied,
-    /// In the remote log. Records also stay on the disks until they exceed the age limit (in ms) or the size limit. If
-    /// `age_ms` is `None`, the bucket's default applies.
+    /// The records are kept in the remote log. They also stay on the disks until they exceed the age limit (in ms) or
+    /// the size limit. If `age_ms` is `None`, the bucket's default applies.
     Evicted { age_ms: Option<u64>, bytes: Option<u64> },
 }
 
@@ -84,7 +84,7 @@ pub struct BucketAccess {
     pub repair: Option<Arc<RepairRequest>>,
     /// Local retention for partitions that do not set their own, in ms.
     pub local_age_ms: u64,
-    /// Size at which a pack is uploaded. An upload holds up to twice as much memory.
+    /// Size at which a pack is uploaded. An upload uses up to twice this amount of memory.
     pub pack_bytes: usize,
     /// Rate limit for uploading old records. New records are not throttled.
     pub bytes_per_second: u64,
@@ -95,8 +95,8 @@ pub struct BucketAccess {
 /// The controller's request that some lanes repair their roots.
 #[derive(Debug)]
 pub struct RepairRequest {
-    /// Number of the repair round. Each lane's leader runs one repair per round. 0 while the next round has not begun
-    /// yet.
+    /// Number of the repair round. Each lane's leader runs one repair per round. The number is 0 until the next round
+    /// has begun.
     pub round: u64,
     pub lanes: Vec<LaneId>,
     /// The nonces of the objects that were found missing or damaged.
@@ -104,7 +104,7 @@ pub struct RepairRequest {
 }
 
 impl BucketAccess {
-    /// `None` unless this lane has a known defect.
+    /// Returns the repair request for this lane, or `None` if the lane has no known defect.
     pub(crate) fn repair_of(&self, lane: LaneId) -> Option<&RepairRequest> {
         self.repair.as_deref().filter(|request| request.lanes.contains(&lane))
     }
@@ -121,7 +121,8 @@ pub struct LogConfig {
     /// Whether this log is one of several replicas of its lane (see `wiring/replica.rs`). False for a single-replica
     /// lane.
     pub replicated: bool,
-    /// Continue without the entries in missing or outdated files. Otherwise a single-replica lane refuses to start.
+    /// Whether to continue without the entries in missing or outdated files. If false, a single-replica lane with such
+    /// files refuses to start.
     pub accepts_lost_files: bool,
     /// Whether the log has run here before. If so, a missing manifest and missing segments mean that both were lost,
     /// not that the log is new.
@@ -129,7 +130,7 @@ pub struct LogConfig {
     /// False while the wall clock may be ahead of the other brokers' clocks. Time-based retention and compaction by key
     /// are paused meanwhile.
     pub is_clock_confirmed: bool,
-    /// `None` if the cluster has no bucket.
+    /// The log's access to the bucket, or `None` if the cluster has no bucket.
     pub bucket: Option<BucketAccess>,
     /// The owner encoded in the ids of this log's disk requests ([`crate::OpIds`]). Unique among a shard's logs.
     pub owner: u16,
@@ -162,7 +163,8 @@ pub struct LogConfig {
     /// Size of the transaction table, in items, at which a leader rejects new transactions. From half this size on,
     /// aborted records are purged.
     pub transaction_items_max: usize,
-    /// After this time without an append, a padding write group records that the last entry is durable.
+    /// If there has been no append for this long, the log writes a padding write group, which records that the last
+    /// entry is durable.
     pub idle_padding_after: Nanos,
     /// Bytes of pool slots that the tail cache may hold.
     pub tail_cache_bytes: usize,
@@ -173,11 +175,11 @@ pub struct LogConfig {
     /// may use the same amount again.
     pub read_bytes_max: usize,
     /// Size of the disk reserve, in bytes. A segment for producers' batches is created only if this much space stays
-    /// free. 0 for the metadata lane.
+    /// free. The value is 0 for the metadata lane.
     pub reserve_bytes: u64,
     /// The last part of the disk reserve, in bytes. It must stay free even when a segment is needed in order to free
-    /// disk space, for example for a log start entry. At most `reserve_bytes`. When a follower creates a segment for
-    /// its leader's batches, it also leaves a quarter of the rest of the reserve free.
+    /// disk space, for example for a log start entry. The value is at most `reserve_bytes`. When a follower creates a
+    /// segment for its leader's batches, the follower also leaves a quarter of the rest of the reserve free.
     pub reserve_least_bytes: u64,
     /// Maximum combined read rate of the scrubs of all logs on this disk. 0 disables the scrub.
     pub scrub_bytes_per_second: u64,
@@ -278,7 +280,8 @@ impl LogConfig {
         !self.replicated && !self.accepts_lost_files
     }
 
-    /// False for the metadata lane, whose owner decides when its entries may be deleted.
+    /// Whether the log stores topic data. Returns false for the metadata lane, whose owner decides when entries may be
+    /// deleted.
     pub(crate) fn has_topics(&self) -> bool {
         self.lane != LaneId::METADATA
     }

@@ -29,7 +29,7 @@ counters! {
     commits_idle_padding,
     commits_durable,
     flushes,
-    /// Bytes written to the device, by cause: `bytes_data` to `bytes_footer`.
+    /// Bytes written to the device. The counters from `bytes_data` to `bytes_footer` break the total down by cause.
     bytes_data,
     bytes_padding,
     bytes_fill,
@@ -65,7 +65,8 @@ counters! {
     /// Follower reads served from a write group that was still open.
     reads_open_commit,
     reads_cold_bytes,
-    /// Partition reads that scanned a segment because its index is old, damaged or does not match.
+    /// Partition reads that scanned a segment because the segment's index is old, is damaged, or does not match the
+    /// file.
     reads_walked,
     index_pages_read,
     reads_corrupt,

@@ -7,12 +7,13 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
 
 use super::producer_info::ProducerInfo;
 
-/// The body of an entry to append. Its first 4 bytes are the CRC32C of the rest, whatever the kind.
+/// The body of an entry to append. Its first 4 bytes are the CRC32C of the rest, regardless of the entry's kind.
 #[derive(Clone, Copy, Debug)]
 pub enum Body<'a> {
-    /// In a pool slot. Copied once, from the slot into the open write group.
+    /// The body is in a pool slot. It is copied only once, from the slot into the open write group.
     Piece(Piece),
-    /// A batch in a pool slot. When it is copied, its records get the append time as their timestamp.
+    /// A batch in a pool slot. When the batch is copied into the write group, its records get the append time as their
+    /// timestamp.
     Stamped(Piece),
     Bytes(&'a [u8]),
 }
@@ -23,7 +24,7 @@ pub struct NewEntry<'a> {
     /// Wire number of an `EntryKind` that the shard may write. Epoch starts, log starts and padding are reserved for
     /// the log.
     pub kind: u8,
-    /// [`NO_PARTITION`] if the entry belongs to no partition.
+    /// The entry's partition, or [`NO_PARTITION`] if the entry belongs to no partition.
     pub partition: PartitionId,
     /// The partition's index in the log's list, from an earlier append. This is only a hint that saves a search, so any
     /// value is allowed.
@@ -37,8 +38,8 @@ pub struct NewEntry<'a> {
     /// Producer id, epoch and sequence of a batch. The caller must already have called
     /// [`crate::Producers::deduplicate`].
     pub producer: Option<ProducerInfo>,
-    /// Whether a client is waiting for the entry to become durable. A write group without such an entry lingers to
-    /// accumulate more.
+    /// Whether a client is waiting for the entry to become durable. A write group without such an entry is held back
+    /// for a while, so that it can accumulate more entries.
     pub awaited: bool,
 }
 
@@ -49,11 +50,11 @@ pub const NO_PARTITION: PartitionId = PartitionId(0);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Appended {
     pub lsn: Lsn,
-    /// Index of the partition, for the next [`NewEntry`] of the same partition.
+    /// The partition's index in the log's list. Pass it in the next [`NewEntry`] for the same partition.
     pub partition_at: u32,
     pub base_offset: Offset,
     pub epoch: Epoch,
-    /// In ms since the Unix epoch.
+    /// The entry's append time, in ms since the Unix epoch.
     pub append_time: i64,
 }
 
@@ -126,7 +127,7 @@ pub enum Read {
     Ready {
         bytes: u32,
     },
-    /// [`LogEvent::ReadDone`] follows.
+    /// The read is waiting for the disk. Its result arrives in a [`LogEvent::ReadDone`].
     Waiting(ReadId),
     /// The batches are being loaded from the bucket. The reader retries after [`LogEvent::Loaded`].
     Loading(LoadId),
@@ -161,7 +162,7 @@ pub enum LaneRead {
     /// The pieces hold whole, consecutive entries from the requested LSN up to `end`, possibly with local entries
     /// between them. The caller owns a reference to each piece's slot.
     Ready { end: Lsn, bytes: u32 },
-    /// [`LogEvent::LaneReadDone`] follows.
+    /// The read is waiting for the disk. Its result arrives in a [`LogEvent::LaneReadDone`].
     Waiting(ReadId),
     /// No write group contains this entry yet.
     AtEnd,
@@ -179,9 +180,9 @@ pub enum LaneRead {
 /// The result of [`crate::Log::offset_at_time`] and [`crate::Log::skip_by_timestamp`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lookup {
-    /// `None` if there is no such record yet.
+    /// The record that was found, or `None` if there is no such record yet.
     Found(Option<Located>),
-    /// [`LogEvent::LookupDone`] follows.
+    /// The lookup is waiting for the disk. Its result arrives in a [`LogEvent::LookupDone`].
     Waiting(ReadId),
     Busy,
     UnknownPartition,
@@ -192,7 +193,8 @@ pub enum Lookup {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Located {
     pub offset: Offset,
-    /// In ms since the Unix epoch, corrected for later clock jumps. `None` if the entry is unreadable or was not read.
+    /// The record's append time in ms since the Unix epoch, corrected for later clock jumps. `None` if the entry is
+    /// unreadable or was not read.
     pub append_time: Option<i64>,
 }
 
@@ -212,7 +214,7 @@ pub struct PartitionBounds {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct PartitionBytes {
     pub live: u64,
-    /// Expired or superseded, and still on the disk.
+    /// Bytes that are expired or superseded, but still on the disk.
     pub dead: u64,
 }
 
@@ -223,9 +225,9 @@ pub struct LogSpace {
     pub live: u64,
     /// Batches that are expired, deleted or superseded, padding, and the log's own entries.
     pub dead: u64,
-    /// Set aside for future entries.
+    /// Space that is allocated for future entries.
     pub reserved: u64,
-    /// Files that are waiting for the cleaner.
+    /// Total size of the files that are waiting for the cleaner.
     pub cleanable: u64,
 }
 
@@ -250,14 +252,14 @@ pub struct RecoveryReport {
     pub bytes_read: u64,
     /// LSN of the next entry after startup.
     pub next_lsn: Lsn,
-    /// Epoch of the next entry that is appended here.
+    /// Epoch of the next entry that this replica appends.
     pub epoch: Epoch,
-    /// Write groups beyond the durable end that were dropped.
+    /// Number of write groups beyond the durable end that were dropped.
     pub commits_truncated: u64,
-    /// Unreadable entries below the durable end.
+    /// Number of unreadable entries below the durable end.
     pub entries_corrupt: u64,
-    /// Whether the log is running without some files that it has lost. Covers a loss found at this startup and, in a
-    /// single-replica lane, also one found at an earlier startup.
+    /// Whether the log is running without some files that it has lost. This covers a loss found at this startup and, in
+    /// a single-replica lane, also one found at an earlier startup.
     pub has_lost_files: bool,
     /// False if the disk is full: the log serves reads, and appends wait for space.
     pub writable: bool,
@@ -290,7 +292,7 @@ pub enum LossKind {
 }
 
 impl LossKind {
-    /// Completes a sentence that begins with the file's name.
+    /// Describes the loss as the rest of a sentence that begins with the file's name.
     pub const fn predicate(self) -> &'static str {
         match self {
             Self::Missing => "is missing",
@@ -323,7 +325,7 @@ pub enum LogEvent {
     Recovered(RecoveryReport),
     /// Recovery found that a file is lost. `Recovered` or `Failed` follows.
     FileLost(LostFile),
-    /// An entry for the shard. Sent in LSN order, before `Recovered`.
+    /// An entry that recovery replays to the shard. These events are sent in LSN order, before `Recovered`.
     Replayed(Replayed),
     /// A dormant log is open again: the position and epoch given to [`crate::Log::resume`] are
     /// durable.
@@ -349,7 +351,7 @@ pub enum LogEvent {
         read: ReadId,
         answer: Lookup,
     },
-    /// `from` is the requested LSN.
+    /// A lane read that was waiting for the disk has finished. `from` is the requested LSN.
     LaneReadDone {
         read: ReadId,
         from: Lsn,
@@ -367,7 +369,7 @@ pub enum LogEvent {
         lsn: Lsn,
     },
     /// A segment repair has finished: `filled` entries came from other replicas, and `marked_lost` entries are lost on
-    /// all replicas. If `needs_reopen` is set, a dormant log must be reopened to read them.
+    /// all replicas. If `needs_reopen` is set, a dormant log must be reopened before it can read the repaired entries.
     Repaired {
         sequence: u64,
         filled: u64,

@@ -31,11 +31,11 @@ impl OpIds {
     }
 }
 
-/// Lent to the log for one step of the shard.
+/// The resources that the shard lends to the log for one step.
 pub struct Io<'a> {
     pub now: Now,
     pub memory: &'a mut dyn Memory,
-    /// Called once per disk request, so the cost of dynamic dispatch is negligible.
+    /// The queue for disk requests. It is called once per request, so the cost of dynamic dispatch is negligible.
     pub disk_queue: &'a mut dyn DiskQueue,
     pub ops: &'a mut OpIds,
 }

@@ -13,17 +13,17 @@ use super::event::{LogEvent, RecoveryReport};
 pub enum Phase {
     #[default]
     New,
-    /// Recovers, then prepares the first segment since startup.
+    /// The log is recovering, and then prepares its first segment since startup.
     Starting,
-    /// Replicated lanes only: recovered and readable. Nothing is written until
-    /// [`crate::Log::resume`].
+    /// The log is recovered and readable, but writes nothing until [`crate::Log::resume`] is called. Only replicated
+    /// lanes have this phase.
     Dormant,
-    /// Replicated lanes only: prepares the first segment since startup.
+    /// The log is preparing its first segment since startup. Only replicated lanes have this phase.
     Resuming,
     Running,
-    /// Accepts no more entries, and makes the appended ones durable.
+    /// The log accepts no more entries, and is making the appended entries durable.
     Stopping,
-    /// Waits until its files are closed.
+    /// The log is waiting for its files to be closed.
     Closing,
     Stopped,
 }
@@ -32,9 +32,10 @@ pub enum Phase {
 #[derive(Debug, Default)]
 pub struct Lifecycle {
     phase: Phase,
-    /// Not implied by the phase, because a log may stop before or after its recovery finishes.
+    /// Whether recovery has finished. The phase does not imply this, because a log may stop before or after its
+    /// recovery finishes.
     is_recovered: bool,
-    /// Result of the recovery, until [`LogEvent::Recovered`] is sent.
+    /// The result of the recovery. It is kept here until [`LogEvent::Recovered`] is sent.
     report: Option<RecoveryReport>,
 }
 
@@ -60,7 +61,7 @@ impl Lifecycle {
         self.phase == Phase::Running
     }
 
-    /// Whether shutdown has begun. It may already be complete.
+    /// Whether shutdown has begun. This stays true after shutdown is complete.
     pub fn is_closing(&self) -> bool {
         matches!(self.phase, Phase::Stopping | Phase::Closing | Phase::Stopped)
     }
@@ -98,7 +99,7 @@ impl Lifecycle {
     /// Called when the first write group in a replica's new segment is durable.
     pub fn announce_resumed(&mut self, common: &mut Common) {
         match &mut self.report {
-            // The log was never dormant, so a single event reports both transitions to the shard.
+            // The log was never dormant, so a single event tells the shard that the log has both recovered and resumed.
             Some(report) => {
                 report.resumed = true;
                 self.announce_recovered(common, true);

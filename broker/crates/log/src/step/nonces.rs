@@ -9,7 +9,7 @@ use corelog_protocol::secret::Secret;
 #[derive(Debug)]
 pub struct SegmentNonces {
     secret: Secret,
-    /// Differs between logs that share a secret.
+    /// Makes the nonces differ between logs that share a secret.
     salt: u64,
     count: u64,
 }

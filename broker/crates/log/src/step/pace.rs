@@ -19,11 +19,11 @@ const BUSY_FOR: Nanos = Nanos::from_millis(100);
 /// The fraction of time that background work gets in a busy lane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Priority {
-    /// An eighth.
+    /// The work gets an eighth of the time.
     Low,
-    /// Half, because the work has fallen behind.
+    /// The work gets half of the time, because it has fallen behind.
     Overdue,
-    /// All of it, because producers or other replicas are waiting for the work.
+    /// The work never pauses, because producers or other replicas are waiting for it.
     Urgent,
 }
 

@@ -12,9 +12,9 @@ use crate::state::partitions::ActivePart;
 
 #[derive(Debug, Default)]
 pub struct ActiveIndex {
-    /// In file order.
+    /// The index entries of all partitions, in file order.
     index_entries: Vec<IndexEntry>,
-    /// For each index entry, the bytes that its partition has stored before it in this segment.
+    /// For each index entry, the number of bytes of the same partition that precede the indexed batch in this segment.
     bytes_before: Vec<u32>,
     /// The lists of all partitions. Even with the unused space that relocated lists leave behind, the vector has fewer
     /// than four elements per index entry.

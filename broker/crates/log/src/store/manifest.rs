@@ -27,10 +27,10 @@ use crate::step::{
     Common, Disk, Io, LogConfig, LogEvent, LogFailure, LogJob, LossKind, LostFile, Purpose,
 };
 
-/// Longest time for which the manifest lags behind the log: 5 s.
+/// Maximum number of ticks for which the manifest lags behind the log. This normally amounts to 5 s.
 const REFRESH_TICKS: u64 = 5;
-/// Longest time for which the manifest lags behind the scrub's position. It is long so that an idle log rarely writes,
-/// and a crash only loses this much scrub work.
+/// Longest time for which the manifest lags behind the scrub's position. The interval is long, so that an idle log
+/// rarely writes. A crash loses at most this much scrub work.
 const SCRUB_REFRESH: Nanos = Nanos::from_secs(300);
 const READ_ATTEMPTS: u8 = 4;
 
@@ -59,9 +59,9 @@ pub struct ManifestFile {
     job: LogJob<Outcome>,
     /// The content that was read, and later the content of the next write.
     content: Manifest,
-    /// The disk has a valid manifest.
+    /// Whether the disk has a valid manifest.
     is_stored: bool,
-    /// The segments have changed since the last write began.
+    /// Whether the segments have changed since the last write began.
     are_segments_changed: bool,
     /// When the next write is due. `Monotonic::NEVER` if nothing has changed.
     due_at: Monotonic,
@@ -103,7 +103,8 @@ impl ManifestFile {
         self.lost_file
     }
 
-    /// Called with the result after recovery has compared the segments with the manifest.
+    /// Called after recovery has compared the segments with the manifest. `lost_file` is the lost file that the
+    /// comparison found, if any.
     pub fn on_compared(&mut self, lost_file: Option<LostFile>) {
         self.lost_file = lost_file;
     }
@@ -111,7 +112,7 @@ impl ManifestFile {
     /// Called when a single-replica lane continues at `next_lsn` without its lost files. Later startups must not fail
     /// on the same missing ranges.
     pub fn on_loss_accepted(&mut self, next_lsn: Lsn) {
-        // At least 1, since 0 means that the log has never lost a file.
+        // The stored value must be at least 1, because 0 means that the log has never lost a file.
         self.content.lost_end = next_lsn.max(Lsn(1));
     }
 

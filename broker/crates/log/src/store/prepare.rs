@@ -136,12 +136,12 @@ pub struct Preparer {
     /// Smallest size that is accepted while the disk is full.
     bytes_least: u64,
     /// Whether the segment may use the disk reserve. Set when an entry is waiting for the segment and that entry either
-    /// frees space or must precede one that does.
+    /// frees space or must precede an entry that frees space.
     reserve_requested: bool,
     reserve: ReserveRequest,
     /// Spare files, ordered by size, largest last. There are at most [`SPARES_MAX`].
     spares: Vec<Spare>,
-    /// The last attempt found the disk full.
+    /// Whether the last attempt found the disk full.
     was_full: bool,
     backoff: Nanos,
     /// When to remove an unused segment that is in the disk reserve.
@@ -226,7 +226,8 @@ impl Preparer {
         }
     }
 
-    /// Takes an expired file for reuse. Returns a file that has to be closed and removed if there are too many.
+    /// Keeps an expired file for reuse. If there are then too many spare files, returns one that the caller must close
+    /// and remove.
     pub fn offer_spare(&mut self, spare: Spare) -> Option<Spare> {
         self.on_space_freed();
         let at = self.spares.partition_point(|known| known.file_bytes <= spare.file_bytes);
@@ -258,8 +259,9 @@ impl Preparer {
         self.spares.clear();
     }
 
-    /// Starts preparing the next segment, ideally with `bytes_wanted`. Must be called only when idle. While the disk is
-    /// full, the preparer settles for `bytes_least`, or for the size given to [`Self::request_reserve`].
+    /// Starts preparing the next segment, ideally with a size of `bytes_wanted`. Must be called only while the preparer
+    /// is idle. While the disk is full, the preparer settles for `bytes_least`, or for the size given to
+    /// [`Self::request_reserve`].
     pub fn begin(&mut self, sequence: u64, bytes_wanted: u64, bytes_least: u64) {
         assert_eq!(self.stage, Stage::Idle);
         self.next.sequence = sequence;
@@ -287,7 +289,7 @@ impl Preparer {
         self.bytes_wanted = self.bytes_wanted.max(bytes);
         let enough = if self.next.is_reserved { bytes_in_reserve } else { bytes };
         if self.stage == Stage::Ready && self.next.file_bytes < enough {
-            // The next attempt must not produce the same size.
+            // Raise the minimum size, so that the next attempt does not produce another segment that is too small.
             self.reserve.bytes = self.reserve.bytes.max(enough);
             self.stage = Stage::Discard;
         }
@@ -348,7 +350,7 @@ impl Preparer {
         };
         self.next.is_reserved = false;
 
-        // A reused file needs no new space, and its written blocks need no zeros.
+        // A reused file needs no new space, and its written blocks need no zero-filling.
         if let Some(spare) = self.spares.pop_if(|largest| largest.file_bytes >= least) {
             self.next.file_bytes = spare.file_bytes;
             self.next.written_bytes = spare.written_bytes;
@@ -454,7 +456,8 @@ impl Preparer {
         let bytes = self.next.file_bytes;
         let reserve = self.reserve;
         let kept_free = if is_start {
-            // The first segment after startup may use all free space, because no space can ever be freed without it.
+            // The first segment after startup may use all free space, because no space can ever be freed without an
+            // active segment.
             0
         } else if bytes > reserve.bytes {
             reserve.access.kept_free_by_large_segment(config)
@@ -485,7 +488,8 @@ impl Preparer {
         counters.disk_full += 1;
         self.was_full = true;
 
-        // The attempts go from the regular size to the preferred one, and then to the smallest.
+        // Each failed attempt falls back to a smaller size: from the regular size to the preferred size, and then to
+        // the smallest size.
         if self.reserve_requested && self.next.file_bytes > self.reserve.bytes {
             if self.next.file_bytes <= self.reserve.bytes_preferred {
                 self.reserve.bytes_preferred = 0;

@@ -23,17 +23,17 @@ use crate::step::{Common, LogConfig};
 /// How much of the reserve an entry may use, from nothing to all.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum ReserveAccess {
-    /// New records.
+    /// The entry may not use the reserve. This applies to new records.
     #[default]
     None,
     /// The entry may use the rest of an active segment that was allocated from the reserve, but no new segment is
     /// allocated for it.
     ActiveSegmentOnly,
-    /// The state of groups and queues, on the leader.
+    /// The access for batches with the state of groups and queues, when the leader appends them.
     State,
-    /// A batch that a follower copies from its leader.
+    /// The access for a batch that a follower copies from its leader.
     FollowerBatch,
-    /// Entries that free space, or that must precede such entries.
+    /// The access for entries that free space, and for entries that must precede them.
     All,
 }
 
@@ -45,8 +45,8 @@ impl ReserveAccess {
 
     /// Free bytes that a new segment must leave on the disk.
     pub fn kept_free(self, config: &LogConfig) -> u64 {
-        // `reserve_least_bytes` belongs to the metadata. The rest is shared as in the diagram above: the more access an
-        // entry has, the less it must leave free.
+        // `reserve_least_bytes` belongs to the metadata. The rest is shared as in the module's diagram: the more access
+        // an entry has, the less it must leave free.
         let shared = config.reserve_bytes - config.reserve_least_bytes;
         let kept = match self {
             Self::None | Self::ActiveSegmentOnly => shared,

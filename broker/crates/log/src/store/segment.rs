@@ -71,12 +71,13 @@ pub struct Indexed {
     pub position: u64,
     pub bytes: u64,
     pub time: i64,
-    /// Highest timestamp of its records. `i64::MIN` if it has no records, or they are lost.
+    /// Highest timestamp of the batch's records, or `i64::MIN` if the batch has no records or its records are lost.
     pub timestamp_max: i64,
 }
 
 impl Indexed {
-    /// `head` is the entry's body, at least up to the end of the batch header. It is empty if the body is corrupt.
+    /// Extracts the indexed fields of a batch. `head` is the entry's body, at least up to the end of the batch header,
+    /// or is empty if the body is corrupt.
     pub fn of(header: &EntryHeader, head: &[u8], position: u64) -> Self {
         Self {
             base: header.base_offset.0,
@@ -299,13 +300,14 @@ pub struct SpareIndexEntries {
 /// Location of a sealed segment's index.
 #[derive(Clone, Debug)]
 pub enum IndexLocation {
-    /// In memory. The footer will be written.
+    /// The index is in memory, and its footer has yet to be written.
     Memory,
-    /// In memory only, because the footer does not fit or must not be written. The next recovery scans the segment.
+    /// The index stays in memory, because the footer does not fit or must not be written. The next recovery scans the
+    /// segment.
     MemoryForGood,
     /// Like `MemoryForGood`, but the index may be missing batches, because some of the segment's entries are lost.
     Incomplete,
-    /// In the footer on disk.
+    /// The index is in the footer on disk.
     Footer(Trailer),
 }
 
@@ -314,7 +316,7 @@ pub enum IndexLocation {
 pub enum CleaningState {
     NotWorthwhile,
     WorthwhileSince(Monotonic),
-    /// A rewrite was abandoned.
+    /// A rewrite was abandoned, and may be retried at this time.
     RetryAt(Monotonic),
 }
 
@@ -335,7 +337,7 @@ pub struct SealedSegment {
     pub index_location: IndexLocation,
     /// The index, if it is not on disk.
     pub index: Option<Rc<SegmentIndex>>,
-    /// The segment was prepared and never used. It can be removed at any time.
+    /// Whether the segment was prepared but never used. Such a segment can be removed at any time.
     pub is_unused: bool,
     /// If the cleaner wrote this segment, the sequence of the last segment that it replaces.
     pub replaces_through: Option<u64>,

@@ -22,12 +22,12 @@ use crate::step::{Common, Io};
 
 pub struct Segments {
     active: Option<ActiveSegment>,
-    /// Oldest first.
+    /// The sealed segments, oldest first.
     sealed: VecDeque<SealedSegment>,
     pub preparer: Preparer,
     /// Sequence of the next segment file.
     next_sequence: u64,
-    /// The active segment is full, and the roll has to wait.
+    /// Whether the active segment is full and is waiting to be rolled.
     needs_roll: bool,
     /// Whether the log was rebuilt from a snapshot. If so, the first segment since startup invalidates all older ones.
     is_from_snapshot: bool,
@@ -69,7 +69,7 @@ impl Segments {
         self.is_from_snapshot = is_from_snapshot;
     }
 
-    /// Returns `None` until the first segment since startup is ready.
+    /// Returns the active segment, or `None` until the first segment since startup is ready.
     pub fn active(&self) -> Option<&ActiveSegment> {
         self.active.as_ref()
     }
@@ -78,7 +78,7 @@ impl Segments {
         self.active.as_mut()
     }
 
-    /// Oldest first.
+    /// The sealed segments, oldest first.
     pub fn sealed(&self) -> &VecDeque<SealedSegment> {
         &self.sealed
     }
@@ -277,7 +277,7 @@ impl Segments {
         self.footers.is_writing(sequence)
     }
 
-    /// Stores the cleaner's view of the sealed segments with these indexes.
+    /// Sets the cleaning state of the sealed segments with these indexes.
     pub fn set_cleaning(&mut self, indexes: Range<usize>, state: CleaningState) {
         for sealed in self.sealed.range_mut(indexes) {
             sealed.cleaning = state;

@@ -58,8 +58,8 @@ pub async fn load_catalogs(
         damaged => damaged,
     };
 
-    // The root or a catalog is unreadable. First try to rebuild all catalogs from the packs, which
-    // works only if the packs that are found add up to the backup's size.
+    // The root or a catalog is unreadable. First try to rebuild all catalogs from the packs, which works only if the
+    // sizes of the packs that are found add up to the backup's size.
     let remote_log_end = |partition| tier.partition(partition).remote_log_end;
     let lineage = tier.lineage(folder.lane);
     if let Some(catalogs) =
@@ -68,9 +68,9 @@ pub async fn load_catalogs(
         return Ok(catalogs.into_iter().map(Ok).collect());
     }
 
-    // Otherwise, treat each run of adjacent unreadable catalogs as one loss, and salvage the packs in its range. A
-    // salvaged pack may be from an earlier backup, and may then contain deleted values whose tombstones are gone by
-    // now. So its batches below `tombstone_end` count as lost.
+    // If the catalogs could not be rebuilt, treat each run of adjacent unreadable catalogs as one loss, and salvage the
+    // packs in its range. A salvaged pack may be from an earlier backup, and may then contain deleted values whose
+    // tombstones are gone by now. So its batches below `tombstone_end` count as lost.
     let mut listed = listed?;
     listed.dedup_by(|next, one| next.is_err() && one.is_err());
     let tombstone_end = |partition| {
@@ -127,6 +127,8 @@ fn lost_between(before: &[Listed], after: &[Listed], tier: &TierImage) -> LostCa
 }
 
 impl Stretch {
+    /// Reads the batches of one pack. If the pack is damaged, salvages the intact batches and treats the rest as lost.
+    ///
     /// # Errors
     /// If the bucket fails.
     pub async fn of_pack(
@@ -171,7 +173,8 @@ impl Stretch {
         Ok(stretch)
     }
 
-    /// The offsets between the readable catalogs in `before` and `after` count as lost.
+    /// Returns a stretch in which all offsets between the readable catalogs in `before` and those in `after` count as
+    /// lost.
     pub fn between(
         before: &[Listed],
         after: &[Listed],
@@ -202,7 +205,7 @@ impl Stretch {
         });
     }
 
-    /// Returns `None` if no records are lost.
+    /// Describes the lost records of this stretch, or returns `None` if no records are lost.
     pub fn loss(&self, lane: LaneId) -> Option<Defect> {
         let (object, error) = self.cause.clone().filter(|_| !self.holes.is_empty())?;
         let offsets: Vec<_> =
@@ -218,7 +221,8 @@ impl Stretch {
         time: i64,
     ) -> Vec<(EntryHeader, Bytes)> {
         // Each hole's marker needs an unused LSN within the hole's LSN range. Such LSNs exist, because the lost batches
-        // had them. Ranges can overlap, so assign LSNs in order of range end, which ensures that every hole gets one.
+        // themselves had LSNs in that range. Ranges can overlap, so assign LSNs in order of range end, which ensures
+        // that every hole gets one.
         self.holes.sort_by_key(|hole| hole.lsns.end);
         let mut used: BTreeSet<Lsn> = self.batches.iter().map(|(header, _)| header.lsn).collect();
         for hole in &self.holes {

@@ -12,7 +12,7 @@ use crate::format::tier::{TierImage, TierPartition};
 use crate::state::partitions::Partition;
 use crate::store::segments::Segments;
 
-/// Returns a partition's `evicted_times` for when its local start has advanced to `end`.
+/// Returns the `evicted_times` that a partition will have once its local start has advanced to `end`.
 pub fn after_eviction(
     segments: &Segments,
     partition: &Partition,

@@ -22,11 +22,11 @@ use crate::step::{BucketAccess, Common, Tiering};
 #[derive(Default)]
 pub struct NextImage {
     pub image: Option<Arc<TierImage>>,
-    /// Records are due for eviction, but must wait until the uploader has confirmed that the root still exists.
+    /// Whether records are due for eviction, but must wait until the uploader has confirmed that the root still exists.
     pub awaits_root_check: bool,
 }
 
-/// `time` is the lane's time.
+/// Computes the tiering state for the next lane checkpoint. `time` is the lane's time.
 pub fn next_tier_image(
     uploader: &Uploader,
     common: &Common,
@@ -40,8 +40,8 @@ pub fn next_tier_image(
     };
 
     // Do not evict during an upload. The upload works on its own copy of the tiering state, and publishing that copy
-    // would revert the new local starts. Also do not evict if the tiering state refers to a different bucket, which the
-    // founder identifies.
+    // would revert the new local starts. Also do not evict if the tiering state refers to a different bucket, that is,
+    // one with a different `founder`.
     let may_evict = |access: &&BucketAccess| {
         access.may_evict && access.founder == image.founder && !uploader.is_uploading()
     };
@@ -93,8 +93,8 @@ fn due_for_eviction(
     let mut end = Offset(0);
 
     for (sealed, part) in log.segments.parts_from(partition) {
-        // `part` is the partition's batches in this segment, and `rest` is its live bytes in all later segments. If
-        // those alone reach the local size limit, the part may be evicted.
+        // `part` is the partition's batches in this segment, and `rest` is the partition's live bytes in all later
+        // segments. If `rest` alone reaches the local size limit, the part may be evicted.
         rest = rest.saturating_sub(part.bytes - part.expired_bytes);
         let is_due = part.time_max < cutoff
             || kept_bytes.is_some_and(|kept| rest >= kept)

@@ -18,7 +18,7 @@ use super::view::LogView;
 use crate::format::tier::{Renewal, TierImage};
 use crate::step::RepairRequest;
 
-/// Returns `None` if the lane has uploaded nothing.
+/// Plans the repair of the lane's root. Returns `None` if the lane has uploaded nothing.
 pub fn plan(
     log: LogView<'_>,
     lane: LaneId,
@@ -72,7 +72,7 @@ pub fn plan(
     })
 }
 
-/// Returns `None` if the root is unchanged. For `open`, see [`LogView::open_transactions`].
+/// Runs the repair. Returns `None` if the root is unchanged. For `open`, see [`LogView::open_transactions`].
 pub async fn run(
     repair: Repair,
     mut upload: Upload,

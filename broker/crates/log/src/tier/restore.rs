@@ -54,7 +54,7 @@ pub struct RestoreTarget {
 
 #[derive(Debug)]
 pub struct RestoredFile {
-    /// Relative to the data directory.
+    /// The file's path, relative to the data directory.
     pub path: Box<str>,
     pub content: Vec<u8>,
 }
@@ -197,8 +197,8 @@ impl LaneRestore {
         mut on_file: impl FnMut(RestoredFile) -> Result<(), E>,
     ) -> Result<(), E> {
         // Collect the aborted transactions that the lane still tracked at the cut, keyed by their marker's offset.
-        // Readers skip those. Batches of any other aborted transaction must be left out, because nothing would hide
-        // them from readers.
+        // Readers skip the batches of those transactions. Batches of any other aborted transaction must be left out,
+        // because nothing would hide them from readers.
         let known = self.state.transactions.aborted.iter();
         let known: BTreeSet<_> = known.map(|range| (range.partition, range.last)).collect();
         // A batch from before the first epoch is no longer needed, because the lane had already dropped its segment.
@@ -416,7 +416,8 @@ impl LaneRestore {
     }
 }
 
-/// Whether a batch was aborted and the lane has dropped its aborted range, so that nothing would hide it from readers.
+/// Whether a batch was aborted and the lane has dropped its aborted range, so that nothing would hide the batch from
+/// readers.
 fn is_purged(
     header: &EntryHeader,
     body: &[u8],

@@ -50,7 +50,7 @@ pub struct Scan {
     /// The lane's tiering state, including all batches read so far.
     image: TierImage,
     upload: Upload,
-    /// The entries that have not been read yet.
+    /// The scan has yet to read the entries from `position` up to `end`.
     position: Lsn,
     end: Lsn,
     read_bytes: usize,
@@ -66,7 +66,7 @@ pub struct Scan {
     /// The highest LSN at which an earlier scan failed to read an entry. A single-replica lane skips unreadable entries
     /// up to this LSN instead of failing again.
     suspect: Option<Lsn>,
-    /// The LSN of an entry that is marked as lost, and for which the bucket has already been searched.
+    /// LSN of an entry that is marked as lost, and that the scan has already looked for in the bucket.
     without_copy: Option<Lsn>,
 }
 
@@ -74,7 +74,7 @@ pub struct Scan {
 pub enum Goal {
     /// Uploads the entries after [`TierImage::uploaded_end`].
     Extend,
-    /// The same, but exactly up to this lane checkpoint.
+    /// Like `Extend`, but uploads exactly up to this lane checkpoint.
     Cut(Box<CheckpointImage>),
     /// Continues the backup renewal.
     Renew,
@@ -113,7 +113,7 @@ enum Corrupt {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Haste {
-    /// In a busy lane, the scan takes at most half of the time.
+    /// The upload is not urgent, so in a busy lane the scan takes at most half of the time.
     None,
     /// The backlog is too large for a restore point, so only the rate limit for old records applies.
     Behind,
@@ -130,7 +130,7 @@ pub enum ScanState {
 #[derive(Debug)]
 pub struct Uploaded {
     pub image: Arc<TierImage>,
-    /// Only for a cut.
+    /// The lane's part of a restore point. It is set only if the upload was for a cut.
     pub point: Option<LanePoint>,
 }
 
@@ -264,7 +264,7 @@ impl Scan {
         let backup = &self.backup.open;
         let is_memory_full = remote_log.bytes() + backup.bytes() >= pack_bytes;
 
-        // The two packs share one memory limit, so store the larger one to make space.
+        // The two packs share one memory limit, so store the larger pack to free memory.
         let destination = if remote_log.is_index_full() {
             Destination::RemoteLog
         } else if backup.is_index_full() {
@@ -295,7 +295,7 @@ impl Scan {
             // The log drops only segments without live records, so the missing entries can be skipped.
             LaneRead::Gone { first } => self.position = first.min(self.end),
             // The device failed the read, so the entry itself may be intact. Do not skip it: eviction would later
-            // delete the entry although it was never uploaded.
+            // delete the entry from the disk although the entry was never uploaded.
             LaneRead::Unreadable { lsn, is_device_error: true } => {
                 self.wait = Wait::Unreadable(lsn)
             }
@@ -342,9 +342,10 @@ impl Scan {
 
     /// Handles an entry that the log cannot read.
     ///
-    /// A replicated lane waits until the entry is repaired. If the scan skipped it, eviction would later remove the
-    /// intact copies on the other replicas too. A single-replica lane cannot repair the entry, so it skips the entry
-    /// when a second scan fails there. Readers then see the entry's offsets as lost in the bucket, just as on the disk.
+    /// A replicated lane waits until the entry is repaired. If the scan skipped the entry, eviction would later remove
+    /// the intact copies on the other replicas too. A single-replica lane cannot repair the entry, so it skips the
+    /// entry when a second scan fails there. Readers then see the entry's offsets as lost in the bucket, just as on the
+    /// disk.
     fn on_unreadable(&mut self, cx: &ReadContext<'_, '_>, lsn: Lsn) {
         // `suspect < Some(lsn)` means that no earlier scan has failed here or further on; `None` is
         // lower than any LSN.
@@ -386,8 +387,8 @@ impl Scan {
         corrupt: Corrupt,
         copies: &[(EntryHeader, Bytes)],
     ) {
-        // The copy may predate a compaction, and so contain a deleted value whose tombstone is gone by now. Using that
-        // copy would bring the value back.
+        // The batch's copy in the bucket may predate a compaction, and so contain a deleted value whose tombstone is
+        // gone by now. Using that copy would bring the value back.
         let has_tombstones = |header: &EntryHeader| {
             let point = cx.tail.housekeeping.compaction(header.partition);
             let is_only_expired = cx

@@ -50,7 +50,7 @@ impl UsageCount {
                 Some(Ok(usage)) => {
                     *self = Self::Done { usage: usage.into(), until: now + RESULT_LIFETIME };
                 }
-                // The next request starts over.
+                // The count has failed. Forget it, so that the next request starts a new count.
                 Some(Err(_)) => *self = Self::None,
                 None => {}
             },

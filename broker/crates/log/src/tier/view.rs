@@ -45,7 +45,7 @@ impl<'a> LogView<'a> {
         (is_running && self.replica.is_leading()).then_some(self.tail.epoch)
     }
 
-    /// The bucket gets only committed entries (I27).
+    /// The LSN up to which entries may be uploaded. Only committed entries go to the bucket (I27).
     pub fn uploadable_end(&self, config: &LogConfig) -> Lsn {
         if is_planted(Bug::UploadsUncommitted) {
             return self.tail.durable_end;

@@ -24,8 +24,8 @@ impl Log {
     ) -> Result<Appended, AppendError> {
         self.check_open()?;
         let records_max = self.common.config.records_per_entry_max;
-        // The only entry that may cover more offsets is the empty batch that a recovery appends in order to skip
-        // offsets.
+        // Only one kind of entry may cover more than `records_max` offsets: the empty batch that a recovery appends in
+        // order to skip offsets.
         let is_empty =
             || matches!(entry.body, Body::Bytes(body) if body.len() == BATCH_HEADER_BYTES);
         if entry.record_count > records_max && !is_empty() {
@@ -40,7 +40,7 @@ impl Log {
     /// Checks whether the log currently accepts appends.
     ///
     /// # Errors
-    /// The reason why it does not.
+    /// The reason why the log does not accept appends.
     pub fn check_open(&self) -> Result<(), AppendError> {
         match self.lifecycle.phase() {
             _ if self.common.failure.is_some() => Err(AppendError::Failed),
@@ -56,8 +56,8 @@ impl Log {
         }
     }
 
-    /// Makes space for the next [`Self::append`], with a body of at most `body_len` bytes. For callers that need to
-    /// know that there is space before they decide what to append.
+    /// Makes space for the next [`Self::append`], with a body of at most `body_len` bytes. This is meant for callers
+    /// that need to know that there is space before they decide what to append.
     ///
     /// # Errors
     /// The reason why that append would be rejected.
@@ -132,8 +132,8 @@ impl Log {
         self.refused.is_disk_full()
     }
 
-    /// Which kinds of batches the disk has space for. In [`DiskState::Full`], state batches are still accepted, so one
-    /// that is rejected with [`crate::AppendError::Full`] only has to wait for the next segment.
+    /// Which kinds of batches the disk has space for. In [`DiskState::Full`], state batches are still accepted, so a
+    /// state batch that is rejected with [`crate::AppendError::Full`] only has to wait for the next segment.
     pub fn disk_state(&self) -> DiskState {
         if !self.is_disk_full() {
             DiskState::HasRoom

@@ -71,7 +71,7 @@ impl Log {
         self.bucket_expiry.advance(common.config.lane, partitions, retention);
     }
 
-    /// Returns `None` if the lane has never had a bucket.
+    /// Returns the lane's tiered storage status, or `None` if the lane has never had a bucket.
     pub fn tier_status(&self) -> Option<TierStatus> {
         let image = self.tail.housekeeping.tier.as_ref()?;
         let evicted = self.partitions.list.iter().filter(|partition| partition.has_evicted());
@@ -108,7 +108,7 @@ impl Log {
         let partition = &mut self.partitions.list[at as usize];
 
         // The bucket can serve only offsets below both the end of the remote log and the last stable offset. If reads
-        // of `lost.start` already go to the bucket, another attempt would not help.
+        // of `lost.start` already go to the bucket, falling back to the bucket again would not help.
         let end = lost.end.min(remote_log_end).min(self.tail.transactions.stable_end(partition));
         let is_new = lost.start < end && !partition.is_read_from_bucket(lost.start, &self.tail);
         if is_new {

@@ -61,7 +61,7 @@ impl Log {
         Some((copy.state(&self.lifecycle), copy.copied_bytes()))
     }
 
-    /// Called when the stopping log has made its last write. Returns true if no copy needs its files anymore.
+    /// Called when the stopping log has made its last write. Returns true if no copy needs the log's files anymore.
     pub(super) fn finish_copy(&mut self, io: &mut Io<'_>) -> bool {
         if let Some(copy) = &mut self.copy {
             copy.on_last_write();

@@ -17,7 +17,8 @@ impl Log {
         let common = &mut self.common;
         let purpose = common.on_request_done(op, &done);
 
-        // A disk copy queries the free space of its target disk, not of this log's disk, so ignore its result here.
+        // A disk copy queries the free space of its target disk, not of this log's disk, so ignore the result of that
+        // query here.
         if let DiskDone::Space { free_bytes } = done
             && purpose != Purpose::Copy
         {
@@ -167,12 +168,12 @@ impl Log {
         }
     }
 
-    /// Called when the deadline from `next_deadline` may have passed. Cheap if it has not.
+    /// Called when the deadline from `next_deadline` may have passed. The call is cheap if the deadline has not passed.
     pub fn on_wake(&mut self, io: &mut Io<'_>) {
         self.advance(io);
     }
 
-    /// When `on_wake` is next due. Calling any other method may change it.
+    /// Returns the time at which `on_wake` should next be called. Calling any other method may change this time.
     pub fn next_deadline(&self) -> Option<Monotonic> {
         let is_active = self.lifecycle.is_opening() || self.lifecycle.is_running();
         if self.common.failure.is_some() {
@@ -202,7 +203,8 @@ impl Log {
             self.uploader.deadline(),
             self.bucket_reads.deadline(),
         ];
-        // This runs for every lane in every step, and `flatten` with `min` would take three times as many instructions.
+        // Find the earliest deadline without `flatten` and `min`. This code runs for every lane in every step, and
+        // those adapters would take three times as many instructions.
         let earliest = deadlines
             .iter()
             .fold(Monotonic::NEVER, |earliest, due| earliest.min(due.unwrap_or(Monotonic::NEVER)));
@@ -232,7 +234,7 @@ impl Log {
         let is_ready = self.writer.is_ready(&self.common.config, &self.segments);
         if self.refused.take_retry(&self.common, &self.segments, is_ready) {
             self.common.events.push_back(LogEvent::Room);
-            // The log's own log start entry may have been among the rejected entries.
+            // The log's own log start entry may have been among the rejected entries, so run a tick now to retry it.
             if self.retention.has_wanted() {
                 self.ticks.tick_before(io.now.monotonic);
             }
@@ -244,7 +246,7 @@ impl Log {
         self.advance_stop(io);
     }
 
-    /// The work of a log that is not closing.
+    /// Advances the work that runs only while the log is not closing.
     fn advance_segments(&mut self, io: &mut Io<'_>) {
         if self.segments.active().is_none() && !self.lifecycle.is_dormant() {
             self.appender().begin_first_segment(io);
@@ -252,8 +254,8 @@ impl Log {
         self.segments.advance_preparer(&mut self.common, io, &self.tail, &self.replica);
 
         // A replicated log must not write footers until it is running. Recovery does not scan a segment that has a
-        // footer, so after a crash it would not notice the segment's unreadable entries. Once the log is running, the
-        // new segment's header records those entries, so footers are safe.
+        // footer, so after a crash, recovery would not notice the segment's unreadable entries. Once the log is
+        // running, the new segment's header records those entries, so footers are safe.
         if self.common.config.replicated {
             self.advance_repair(io);
             if !self.lifecycle.is_running() {

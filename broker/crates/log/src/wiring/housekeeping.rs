@@ -19,14 +19,14 @@ impl Log {
     }
 
     /// Called when the leader has listed this many more of a partition's records as removed jobs. A compaction cycle
-    /// starts once it is worth the cost of the scan.
+    /// starts once enough jobs have been removed to justify the cost of a scan.
     pub fn on_jobs_removed(&mut self, partition: PartitionId, records: u64) {
         self.compactor.on_jobs_removed(partition, records);
     }
 
     /// Advances a partition's log start offset to `offset`, capped at the high watermark.
-    /// [`crate::LogEvent::LogStartMoved`] follows when that is committed. The request is dropped if this replica loses
-    /// leadership.
+    /// [`crate::LogEvent::LogStartMoved`] follows when the new offset is committed. The request is dropped if this
+    /// replica loses leadership.
     pub fn delete_before(&mut self, partition: PartitionId, offset: Offset) {
         if self.replica.is_leading() && self.partitions.get(partition).is_some() {
             self.delete_before_at_next_tick(partition, offset);
@@ -57,7 +57,7 @@ impl Log {
         starts::adopt_committed(&mut self.partitions, body);
     }
 
-    /// Keeps a follower's lane clock in step with the leader's. If the follower later becomes the leader, it can then
+    /// Keeps a follower's lane clock in sync with the leader's. If the follower later becomes the leader, it can then
     /// detect that its own wall clock differs. `appended_at` is when the leader appended the last entry, if known.
     pub fn follow_leader_clock(&mut self, appended_at: Option<Now>) {
         // Anchor the lane's clock: the last entry's append time, which came from the leader's clock, corresponds to
@@ -85,7 +85,8 @@ impl Log {
         self.replica.hold_own_appends(are_held);
     }
 
-    /// Entries below this LSN may become gaps. 0 while the latest lane checkpoint is not committed.
+    /// The cleaner may replace entries below this LSN with gaps. Returns 0 while the latest lane checkpoint is not
+    /// committed.
     pub fn cleanable_end(&self) -> Lsn {
         self.replica.cleanable_end(&self.common.config, &self.tail)
     }
@@ -121,12 +122,12 @@ impl Log {
         } else if self.lifecycle.is_recovered() && common.failure.is_none() {
             let now = io.now.monotonic;
             cleaner.begin_erasure(number, bytes_per_second, segments, tail.next_lsn, now);
-            // Spare files still have the records of their former segments.
+            // Discard the spare files, because they still contain the records of their former segments.
             segments.preparer.discard_spares(common, io, Monotonic::NEVER);
         }
     }
 
-    /// Returns `None` if there is no erasure, or the log has failed.
+    /// Returns the progress of the erasure, or `None` if there is no erasure or the log has failed.
     pub fn erasure_state(&self) -> Option<ErasureState> {
         self.cleaner.erasure_state(&self.common, &self.segments, &self.partitions, &self.tail)
     }

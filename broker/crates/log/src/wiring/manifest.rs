@@ -52,14 +52,14 @@ impl Log {
         self.manifest.on_promised(&self.common.config, now, promised);
     }
 
-    /// The highest epoch that the replica has promised, according to the manifest. 0 if the lane has only ever had a
-    /// single replica, or if the log was moved from another disk.
+    /// The highest epoch that the replica has promised, according to the manifest. Returns 0 if the lane has only ever
+    /// had a single replica, or if the log was moved from another disk.
     pub fn promised(&self) -> Epoch {
         self.manifest.content().promised
     }
 
     /// Whether the replica is known to have voted beyond these epochs, which means that its vote file is a stale copy.
-    /// Only valid for a recovered log.
+    /// The result is valid only for a recovered log.
     pub fn is_vote_outdated(&self, promised: Epoch, accepted: Epoch) -> bool {
         // The arguments come from the vote file. A replica first promises an epoch, then accepts it, and only then
         // stores entries from it. So the vote file is stale if the manifest or the log shows that the replica got

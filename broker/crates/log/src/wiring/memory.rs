@@ -39,8 +39,8 @@ impl Log {
 
     /// Copies the limits that are shares of a shard's memory and disk.
     ///
-    /// If a share shrinks, the memory above it is not reclaimed, but is not reused once it is freed. The producer
-    /// table's limit applies from the next epoch on.
+    /// If a share shrinks, memory in excess of the new share is not taken away, but the log does not reuse that memory
+    /// once it is freed. The producer table's limit applies from the next epoch on.
     pub fn take_shares_of(&mut self, other: &LogConfig) {
         self.common.config.take_shares_of(other);
     }

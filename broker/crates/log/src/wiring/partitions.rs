@@ -59,7 +59,8 @@ impl Log {
         Some(PartitionBytes { live, dead: partition.bytes - live })
     }
 
-    /// Live bytes of each partition from this position on. A partition keeps its position while the log is open.
+    /// Returns the live bytes of each partition, starting at `position` in the partition list. A partition keeps its
+    /// position while the log is open.
     pub fn live_partitions(&self, position: usize) -> impl Iterator<Item = (PartitionId, u64)> {
         let partitions = self.partitions.list.iter().skip(position);
         partitions

@@ -91,8 +91,9 @@ impl Log {
         self.reads.position_of(self.writer.cache(), self.partitions.get(partition)?, base)
     }
 
-    /// Reads these positions, without validation, from the segment that contains the given offset. The result has one
-    /// piece, or is [`Read::Failed`]. Returns `None` if that offset is not read from the disk.
+    /// Reads the bytes at these file positions, without validating them, from the segment that contains the given
+    /// offset. The result has one piece, or is [`Read::Failed`]. Returns `None` if that offset is not read from the
+    /// disk.
     pub fn read_extent(
         &mut self,
         io: &mut Io<'_>,
@@ -109,8 +110,8 @@ impl Log {
         Some(answer)
     }
 
-    /// Where a fetch must [load](Self::load) the batch with this offset from. Returns `None` if [`Self::read`] can
-    /// serve the fetch directly.
+    /// Returns the source from which a fetch must [load](Self::load) the batch with this offset. Returns `None` if
+    /// [`Self::read`] can serve the fetch directly.
     #[inline]
     pub fn cold_source(
         &self,
@@ -123,8 +124,8 @@ impl Log {
             return self.lifecycle.is_recovered().then_some(ColdSource::Bucket);
         }
 
-        // Use loads only while the log is running. Otherwise there are no ticks, and nothing would remove fetched
-        // batches from the read-ahead cache.
+        // Use loads only while the log is running. A log that is not running has no ticks, and nothing would remove
+        // fetched batches from the read-ahead cache.
         let is_running = self.lifecycle.is_running() && self.common.failure.is_none();
         (is_running && is_only_on_disk(partition, offset)).then_some(ColdSource::Disk)
     }
@@ -193,7 +194,7 @@ impl Log {
         self.reads.loading_bytes()
     }
 
-    /// Since when the longest-waiting loaded batches have gone unread.
+    /// The time since which the oldest unread batches from this source have been waiting for a reader.
     pub fn unread_since(&self, source: ColdSource) -> Option<Monotonic> {
         match source {
             ColdSource::Disk => self.reads.read_ahead().unread_since(),
@@ -294,7 +295,8 @@ impl Log {
         self.reads.cancel(read);
     }
 
-    /// `batched_read_request` is the number of the disk request within a batched read, if this is one.
+    /// Called when one of a read's disk requests completes. If the read is a batched read, `batched_read_request` is
+    /// the number of the request within that read.
     pub(crate) fn on_read_done(
         &mut self,
         io: &mut Io<'_>,

@@ -130,7 +130,7 @@ impl Log {
     }
 
     /// Supplies only the header of the missing entry, from a replica that has lost the body. If this log has lost only
-    /// the header, it can use the supplied one to locate its own intact body.
+    /// the header, it can use the supplied header to locate its own intact body.
     pub fn offer_missing_header(&mut self, io: &mut Io<'_>, header: &EntryHeader) {
         if self.lifecycle.is_closing() {
             return;
@@ -140,8 +140,8 @@ impl Log {
         self.advance(io);
     }
 
-    /// Marks the missing entry as lost, since no replica has it. `header` is its header, if another replica still has
-    /// that. Returns false, leaving the range unchanged, if the marker does not fit or no header is known.
+    /// Marks the missing entry as lost, because no replica has it. `header` is the entry's header, if another replica
+    /// can still read it. Returns false, leaving the range unchanged, if the marker does not fit or no header is known.
     pub fn mark_lost(&mut self, io: &mut Io<'_>, header: Option<EntryHeader>) -> bool {
         if self.lifecycle.is_closing() {
             return false;
@@ -161,8 +161,8 @@ impl Log {
         is_marked
     }
 
-    /// Abandons the missing entry, because it may never have been committed, or other replicas have a different version
-    /// of it.
+    /// Gives up on repairing the missing entry, because the entry may never have been committed, or because other
+    /// replicas have a different version of it.
     pub fn give_up_missing(&mut self, io: &mut Io<'_>) {
         if let Some(rewrite) = self.cleaner.waiting_repair() {
             rewrite.discard();

@@ -37,13 +37,13 @@ impl Log {
         self.replica.watch_commits();
     }
 
-    /// Returns the partitions with newly committed entries since the last call, and the bytes of these entries. Empty
-    /// before [`Self::watch_commits`]. A partition may occur more than once.
+    /// Returns the partitions with newly committed entries since the last call, and the bytes of these entries. The
+    /// list is empty until [`Self::watch_commits`] has been called. A partition may occur more than once.
     pub fn take_newly_committed(&mut self) -> Vec<(PartitionId, u32)> {
         self.replica.take_newly_committed()
     }
 
-    /// Every entry below this LSN is committed, and durable here.
+    /// Returns the commit index. Every entry below this LSN is committed, and is durable on this replica.
     pub fn commit_index(&self) -> Lsn {
         self.replica.commit_index(&self.common.config, &self.tail)
     }
@@ -65,7 +65,7 @@ impl Log {
     pub fn begin_epoch(&mut self, io: &mut Io<'_>, epoch: Epoch) -> Result<Appended, AppendError> {
         assert!(self.common.config.replicated);
         match self.check_open() {
-            // `check_open` reports a running follower as `Recovering`. Only such a log can become the leader.
+            // `check_open` reports a running follower as `Recovering`. Only a running follower can become the leader.
             Err(AppendError::Recovering) if self.lifecycle.is_running() => {}
             Err(error) => return Err(error),
             Ok(()) => unreachable!("an epoch is begun once"),
@@ -90,13 +90,14 @@ impl Log {
         appended
     }
 
-    /// The position up to which the log is durable and readable, with no missing entries. During a truncation, until
-    /// [`crate::LogEvent::Resumed`] or [`crate::LogEvent::Recovered`], this must not be used to respond to a fence.
+    /// The position up to which the log is durable and readable, with no missing entries. During a truncation, the
+    /// value must not be used to respond to a fence until [`crate::LogEvent::Resumed`] or
+    /// [`crate::LogEvent::Recovered`] has been sent.
     pub fn readable_end(&self) -> Position {
         self.tail.epochs.position_at(self.durable_from(Lsn(0)))
     }
 
-    /// All entries from `start` up to this LSN are durable and readable.
+    /// Returns the LSN up to which all entries from `start` on are durable and readable.
     pub fn durable_from(&self, start: Lsn) -> Lsn {
         let durable_end = self.tail.durable_end;
         self.damage.next_corrupt(start).map_or(durable_end, |corrupt| corrupt.min(durable_end))
@@ -179,7 +180,7 @@ impl Log {
     /// `on_turn` afterwards.
     ///
     /// `may_use_reserve` means that the leader is not accepting new records, so these entries may use the disk reserve.
-    /// `may_linger` means that no client is waiting for their fsync.
+    /// `may_linger` means that no client is waiting for these entries to be fsynced.
     ///
     /// # Errors
     /// If no entry was appended.
@@ -229,7 +230,7 @@ impl Log {
         Ok(used)
     }
 
-    /// Applies a copied entry with log starts or a lane checkpoint.
+    /// Applies a copied entry that holds log start offsets or a lane checkpoint.
     fn follow_decision(&mut self, header: &EntryHeader, entry: &[u8]) {
         let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
         if header.kind == EntryKind::LogStart {

@@ -45,7 +45,8 @@ impl Log {
         self.begin_recovery(io, Some(resume), Some(Box::new(snapshot)));
     }
 
-    /// `resume` is where the log has to continue, and `snapshot` replaces everything on disk.
+    /// Starts recovery. If given, `resume` is the position at which the log has to continue, and `snapshot` replaces
+    /// everything on disk.
     fn begin_recovery(
         &mut self,
         io: &mut Io<'_>,
@@ -87,7 +88,7 @@ impl Log {
         }
 
         self.manifest.on_compared(recovery.lost_file());
-        // Reopening is a second recovery in this process, and the first one has already reported any loss.
+        // Reopening is a second recovery in this process, and the first recovery has already reported any loss.
         if !recovery.is_reopening() {
             cx.common.events.extend(self.manifest.lost_file().map(LogEvent::FileLost));
         }
@@ -162,7 +163,8 @@ impl Log {
         self.lifecycle.become_dormant(&mut self.common);
     }
 
-    /// Opens a dormant log where it ends. [`LogEvent::Resumed`] is sent when that is durable.
+    /// Opens a dormant log for writing at its current end. [`LogEvent::Resumed`] is sent once the new position is
+    /// durable.
     pub fn resume(&mut self, io: &mut Io<'_>, resume: Resume) {
         assert_eq!(self.lifecycle.phase(), Phase::Dormant);
         assert_eq!(resume.at, self.tail.next_lsn);

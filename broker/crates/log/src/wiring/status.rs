@@ -15,7 +15,8 @@ impl Log {
         &self.common.counters
     }
 
-    /// False during recovery, and forever if it failed. The bounds of partitions are not reliable then, and reads fail.
+    /// Whether recovery has succeeded. While this is false, the partition bounds are not reliable and reads fail. It
+    /// stays false forever if recovery has failed.
     pub fn is_recovered(&self) -> bool {
         self.lifecycle.is_recovered()
     }
@@ -24,7 +25,7 @@ impl Log {
         self.common.failure
     }
 
-    /// Epoch of the next entry that is appended here. 0 until recovery is done.
+    /// Epoch of the next entry that this replica appends, or 0 until recovery is done.
     pub fn epoch(&self) -> Epoch {
         self.tail.epoch
     }
@@ -44,7 +45,7 @@ impl Log {
         self.tail.durable_end
     }
 
-    /// Segments on disk, including the active one.
+    /// Number of segments on disk, including the active one.
     pub fn segment_count(&self) -> usize {
         self.segments.len()
     }

@@ -22,13 +22,13 @@ impl Log {
         let first_bytes = self.segment_sizes().min();
         let has_grown =
             self.segments.active().is_some_and(|active| active.file_bytes > first_bytes);
-        // Skip this if the log is damaged. Recovery does not scan a segment that has a footer, so it would miss the
-        // damage.
+        // Skip the extra work if the log is damaged. The extra work writes a footer, and recovery does not scan a
+        // segment that has a footer, so recovery would miss the damage.
         let is_intact = !self.is_damaged() && !self.is_locating_damage();
         if self.lifecycle.is_running() && self.common.config.has_topics() && has_grown && is_intact
         {
-            // A tiny last segment lets the large one be sealed with its footer, so that the next startup does not have
-            // to scan it.
+            // Roll to a tiny last segment, so that the large active segment is sealed and gets its footer. The next
+            // startup then does not have to scan the large segment.
             self.last_segment = LastSegment::Prepare;
         }
         self.stop(io);
@@ -49,7 +49,7 @@ impl Log {
                 }
             }
 
-            // A request in flight still uses its file and its memory.
+            // Wait for the disk requests in flight, because they still use their files and their memory.
             if self.common.has_requests() || !self.finish_copy(io) {
                 return;
             }

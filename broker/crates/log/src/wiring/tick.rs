@@ -73,8 +73,8 @@ impl Log {
             }
         }
 
-        // Only the leader appends log starts and lane checkpoints. These build on the previous lane
-        // checkpoint, so that one must be committed.
+        // Only the leader appends log starts and lane checkpoints. Both build on the previous lane checkpoint, which
+        // must therefore be committed first.
         let may_decide = self.replica.may_decide() && self.lifecycle.is_running() && is_committed;
         if may_decide && self.common.config.has_topics() {
             // Log starts go first, because they need little space and do not wait for the next checkpoint to be due.

@@ -48,7 +48,7 @@ impl Log {
         sender: &Account,
     ) -> Result<(), AppendError> {
         // A stored batch has no field for its sender. So the leader names the sender in a separate entry before the
-        // batch, unless replicas can find the right producer entry without it.
+        // batch, unless replicas can find the right producer entry without that announcement.
         let Some(owner) = self.producers.owner_to_announce(batch, sender, &self.tail.transactions)
         else {
             return Ok(());
@@ -105,8 +105,8 @@ impl Log {
         self.append_for_transaction(io, entry)
     }
 
-    /// Like group state, these entries may use the disk reserve. Otherwise an open transaction on a full disk would
-    /// block the compaction that frees space.
+    /// Appends a transaction entry or marker. Like group state, these entries may use the disk reserve. Otherwise an
+    /// open transaction on a full disk would block the compaction that frees space.
     fn append_for_transaction(
         &mut self,
         io: &mut Io<'_>,

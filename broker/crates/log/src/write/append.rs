@@ -24,7 +24,7 @@ use crate::step::{AppendError, Appended, Body, Io, NO_PARTITION, NewEntry};
 use crate::store::reserve::ReserveAccess;
 use crate::store::segment::Indexed;
 
-/// An entry that gets its LSN and offset here.
+/// An entry to append, which has not been assigned an LSN and an offset yet.
 #[derive(Clone, Copy, Debug)]
 pub struct EntrySpec<'a> {
     pub kind: EntryKind,
@@ -132,7 +132,7 @@ impl Appender<'_> {
 
         let mut bytes_expected = bytes;
         if access == ReserveAccess::State {
-            // More state will follow, and should fit in the same segment.
+            // More state batches will follow this one, so ask for a segment that has space for them too.
             bytes_expected += self.segment_sizes().state_segment_bytes();
         }
         self.make_room(io, bytes, bytes_expected, access)?;
@@ -242,10 +242,11 @@ impl Appender<'_> {
     pub fn write_padding(&mut self, io: &mut Io<'_>) {
         let body = crc32c(&[]).to_be_bytes();
         let entry = EntrySpec::own(EntryKind::Padding, NO_PARTITION, &body);
-        // One attempt is enough. If there is no space, the next write group records the same information.
+        // Make only one attempt to write the padding. If there is no space, the next write group records the same
+        // information.
         self.writer.cancel_padding();
-        // A segment that was allocated from the disk reserve has only a few blocks. Spend one on padding only if the
-        // segment has batches, whose durability must be recorded.
+        // A segment that was allocated from the disk reserve has only a few blocks. Spend a block on padding only if
+        // the segment has batches, whose durability must be recorded.
         let has_batches = self.segments.active().is_some_and(|active| active.has_batches());
         let access =
             if has_batches { ReserveAccess::ActiveSegmentOnly } else { ReserveAccess::None };

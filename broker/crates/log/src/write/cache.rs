@@ -14,7 +14,7 @@ use corelog_protocol::ids::{Lsn, Offset};
 
 use crate::state::partitions::CachedEntry;
 
-/// Maximum number of emptied lists kept for reuse. The shard rarely evicts more write groups at a time.
+/// Maximum number of emptied lists kept for reuse. The shard rarely evicts more than this many write groups at a time.
 const SPARE_LISTS_MAX: usize = 64;
 
 /// A partition's new end after one of the write group's batches.
@@ -36,7 +36,7 @@ pub struct CachedWriteGroup {
     pub len: u32,
     pub first_lsn: Lsn,
     pub end_lsn: Lsn,
-    /// One per batch.
+    /// The new end of the partition after each batch in the write group.
     pub partition_ends: Vec<PartitionEnd>,
     /// File position just after the write group.
     pub end_position: u64,
@@ -47,7 +47,7 @@ pub struct CachedWriteGroup {
 }
 
 impl CachedWriteGroup {
-    /// Whether a consumer may want one of its batches.
+    /// Whether the write group has a batch that a consumer may want to read.
     pub fn has_records(&self) -> bool {
         self.partition_ends.iter().any(|end| !end.is_state)
     }

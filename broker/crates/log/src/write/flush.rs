@@ -80,7 +80,7 @@ impl Pipeline {
         assert!(self.flights.len() < WRITE_GROUPS_IN_FLIGHT_MAX);
         if let Some(last) = self.flights.back() {
             assert!(last.number < number);
-            // Equal if the write group has only local entries.
+            // The end LSNs are equal if the new write group has only local entries.
             assert!(last.end_lsn <= end_lsn);
         }
         let write_done_at = Monotonic(0);

@@ -42,7 +42,7 @@ impl Appender<'_> {
         }
         self.check_copy(&header)?;
 
-        // Local entries describe the leader's own files. This log writes its own.
+        // Skip local entries, which describe the leader's own files. This log writes its own local entries.
         if header.is_local() {
             return Ok(header);
         }
@@ -53,8 +53,8 @@ impl Appender<'_> {
         };
         let is_marker =
             || BatchFlags::of(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..]).is_control();
-        // Batches that hold consumer group or queue state may use more of a full disk than records, and so may
-        // transaction markers.
+        // Batches that hold consumer group or queue state, as well as transaction markers, may use more of the disk
+        // reserve than ordinary records.
         let is_state =
             at.is_some_and(|at| self.partitions.list[at as usize].holds_state || is_marker());
         let (access, bytes_expected) =
@@ -184,8 +184,8 @@ impl Appender<'_> {
         let state = &self.partitions.list[at as usize];
         let expected = state.next_offset;
         // Offsets may jump forward only after a gap entry, which replaces removed batches. So allow a jump if this log
-        // has copied a gap since startup. Also allow one if the partition has no cached batch, because there may then
-        // have been a gap before startup.
+        // has copied a gap since startup. Also allow a jump if the partition has no cached batch, because there may
+        // then have been a gap before startup.
         let may_jump = state.cached.is_empty() || self.common.counters.gaps_copied > 0;
         let is_next = found == expected || found > expected && may_jump;
         if !is_next {

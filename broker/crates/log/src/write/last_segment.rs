@@ -36,7 +36,8 @@ impl LastSegment {
             _ if appender.segments.preparer.is_full() => {}
             _ if !appender.is_next_segment_ready() => appender.advance_preparer(io),
             Self::Prepare => {
-                // Otherwise the preparer would reuse a large spare file instead of creating a tiny one.
+                // Discard the spare files first, because the preparer would otherwise reuse a large spare file instead
+                // of creating a tiny one.
                 appender.segments.preparer.discard_spares(appender.common, io, Monotonic::NEVER);
                 let bytes = appender.segment_sizes().reserved(0);
                 appender.segments.preparer.replace_ready(bytes);

@@ -39,9 +39,10 @@ pub struct RefusedAppends {
 enum Shortage {
     #[default]
     None,
-    /// Only group and queue state, or padding. These may use the reserve, so no producer is affected yet.
+    /// Only group and queue state, or padding, has been rejected. Those entries may use the reserve, so no producer is
+    /// affected yet.
     State,
-    /// Other entries too, such as producers' records.
+    /// Other entries have been rejected too, such as producers' records.
     Records,
 }
 
@@ -69,15 +70,15 @@ impl RefusedAppends {
         access: ReserveAccess,
     ) -> AppendError {
         self.uses_reserve |= access.allows_new_segments();
-        // Report `Full` only if the writer is ready. If it is busy, that may be the only reason for the rejection, and
-        // the entry may still fit in the active segment.
+        // Report `Full` only if the writer is ready. If the writer is busy, that may be the only reason for the
+        // rejection, and the entry may still fit in the active segment.
         if segments.preparer.is_full() && is_writer_ready {
             let is_state =
                 matches!(access, ReserveAccess::State | ReserveAccess::ActiveSegmentOnly);
             self.shortage =
                 self.shortage.max(if is_state { Shortage::State } else { Shortage::Records });
-            // If an earlier append was rejected with `Busy`, keep waiting for the writer, so that its caller retries
-            // and learns that the disk is full.
+            // If an earlier append was rejected with `Busy`, keep waiting for the writer, so that the caller of that
+            // append retries and learns that the disk is full.
             if self.waiting_for == WaitingFor::Nothing {
                 self.waiting_for = WaitingFor::DiskSpace;
             }
@@ -109,7 +110,7 @@ impl RefusedAppends {
         }
         let may_retry = match self.waiting_for {
             WaitingFor::Nothing => false,
-            // The retry reports the failure to the callers.
+            // The log has failed. Let the callers retry, so that they learn of the failure.
             _ if common.failure.is_some() => true,
             WaitingFor::Writer => {
                 is_writer_ready && (self.has_segment(segments) || segments.preparer.is_full())
@@ -127,7 +128,7 @@ impl RefusedAppends {
     fn has_segment(&self, segments: &Segments) -> bool {
         segments.active().is_some_and(|active| {
             // An active segment in the reserve accepts new records only once a regular next segment is ready
-            // (`has_next`). If the active segment is full, a prepared one is needed.
+            // (`has_next`). If the active segment is full, a prepared segment is needed.
             let is_usable =
                 self.uses_reserve || !active.is_reserved || segments.preparer.has_next();
             is_usable && (!segments.needs_roll() || segments.preparer.is_ready())

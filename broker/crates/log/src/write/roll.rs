@@ -13,7 +13,7 @@ use crate::store::prepare::{Prepared, ReserveRequest};
 use crate::store::reserve::ReserveAccess;
 use crate::store::sizes::SegmentSizes;
 
-/// How soon after a roll retention checks again. By then the new segment's checkpoint is nearly always durable.
+/// Delay between a roll and the next retention check. By then the new segment's checkpoint is nearly always durable.
 const LOOK_AFTER_ROLL: Nanos = Nanos::from_millis(10);
 
 impl Appender<'_> {
@@ -72,8 +72,8 @@ impl Appender<'_> {
                     access,
                 });
             }
-            // If `demand` found the prepared segment too small, start discarding it right away, because no later event
-            // may come to trigger that.
+            // If `demand` found the prepared segment too small, start discarding it right away, because there may be no
+            // later event to trigger the discard.
             self.advance_preparer(io);
             return false;
         };
@@ -108,7 +108,8 @@ impl Appender<'_> {
         self.writer.on_activated(prepared.written_bytes);
         self.segments.activate(prepared, self.tail.next_lsn);
         self.manifest.on_segments_changed();
-        // With one more segment, the oldest may expire by size once the new checkpoint is durable.
+        // Schedule a retention check. With the additional segment, the oldest segment may exceed the size limit, and
+        // can expire once the new checkpoint is durable.
         self.ticks.tick_before(io.now.monotonic + LOOK_AFTER_ROLL);
         self.common.events.push_back(LogEvent::Rolled { first_lsn: self.tail.next_lsn });
 

@@ -43,8 +43,8 @@ impl Appender<'_> {
                 continue;
             }
 
-            // The segment must keep space for its footer. While no next segment is ready, it also keeps space for the
-            // log start entries that free up a full disk.
+            // The segment must keep space for its footer. While no next segment is ready, the active segment also keeps
+            // space for the log start entries that free up a full disk.
             let len = begun.map_or(WRITE_GROUP_HEADER_BYTES, |write_group| write_group.len) + bytes;
             let takes_all = access == ReserveAccess::All || has_next;
             let kept_for_log_starts = if takes_all { 0 } else { self.log_start_reserve_bytes() };

@@ -34,14 +34,15 @@ pub struct OpenWriteGroup {
     pub entry_count: u32,
     /// Number of LSNs that the entries use.
     lsn_count: u32,
-    /// Deadline for the write while no client is waiting for any entry. `None` means write as soon as possible.
+    /// Deadline for the write, as long as no client is waiting for any of the entries. If `None`, the group is written
+    /// as soon as possible.
     pub linger_until: Option<Monotonic>,
     /// If other requests are queued at the disk, the shard may hold a small write group open until this time, even if a
     /// client is waiting for it.
     pub held_until: Option<Monotonic>,
     /// CRC32C over the header CRCs of all entries, in order.
     digest: Crc,
-    /// One per batch.
+    /// The new end of the partition after each batch in the write group.
     pub partition_ends: Vec<PartitionEnd>,
     offer: Offer,
 }
@@ -50,8 +51,8 @@ pub struct OpenWriteGroup {
 #[derive(Debug)]
 struct Offer {
     end: OfferEnd,
-    /// The value of `end` before the offer was last extended. A follower that keeps up reads its next entries from
-    /// there.
+    /// The value of `end` before the offer was last extended. A follower that keeps up reads its next entries from that
+    /// position.
     previous_end: OfferEnd,
     /// Whether the offer should be extended, because a client is waiting for the followers to receive an entry that is
     /// not offered yet.
@@ -157,7 +158,7 @@ impl OpenWriteGroup {
         Some(crc)
     }
 
-    /// Writes the append time into the batch of `len` bytes that was just copied. Returns its new CRC.
+    /// Writes the append time into the batch of `len` bytes that was just copied. Returns the batch's new CRC.
     #[inline(never)]
     pub fn stamp_body(&mut self, memory: &mut dyn Memory, len: usize, append_time: i64) -> u32 {
         let batch = &mut memory.bytes_mut(self.slot)[self.len + ENTRY_HEADER_BYTES..][..len];
@@ -195,7 +196,7 @@ impl OpenWriteGroup {
         }
     }
 
-    /// Called when a client is waiting for the followers to have the last entry. A large write group is not offered,
+    /// Called when a client is waiting for the followers to receive the last entry. A large write group is not offered,
     /// because it will soon be written and then sent without a copy.
     pub fn request_offer(&mut self) {
         self.offer.is_due = self.len - self.offer.end.position < OFFER_BYTES_MAX;
@@ -263,7 +264,7 @@ impl OpenWriteGroup {
 /// Predicts the size of the next write group, so that a small one does not pin a large slot.
 #[derive(Debug)]
 pub struct SizeForecast {
-    /// Expected size. Rises immediately, but falls slowly.
+    /// The expected size of the next write group. It rises immediately, but falls slowly.
     bytes: usize,
     /// Moving average over about 16 write groups, in bytes.
     average: usize,
@@ -275,7 +276,8 @@ impl SizeForecast {
     }
 
     pub fn observe(&mut self, write_group_bytes: usize) {
-        // A slot that is too large costs memory, one that is too small costs a copy.
+        // Lower the forecast only slowly. A slot that is too large wastes memory, but a slot that is too small forces a
+        // copy.
         let lower = self.bytes - self.bytes / 8;
         self.bytes = write_group_bytes.max(lower);
         self.average = (self.average * 15 + write_group_bytes) / 16;

@@ -33,7 +33,7 @@ pub struct Writer {
     zero_fill: ZeroFill,
     /// Whether there are entries whose durability is not yet recorded in any write group header on disk.
     unattested: bool,
-    /// When to write a padding write group that records their durability.
+    /// When to write a padding write group, which records that the latest entries are durable.
     padding_due: Option<Monotonic>,
 }
 
@@ -77,8 +77,8 @@ impl Writer {
         self.pipeline.is_in_flight(file)
     }
 
-    /// Whether all of a segment's write groups are durable. Its LSNs alone cannot show this, since local entries have
-    /// none.
+    /// Whether all of a segment's write groups are durable. The durable LSN alone cannot show this, because local
+    /// entries take no LSN.
     pub fn has_flushed(&self, tail: &Tail, sealed: &SealedSegment) -> bool {
         sealed.end_lsn <= tail.durable_end && !self.is_in_flight(sealed.file)
     }
@@ -113,14 +113,14 @@ impl Writer {
             && self.zero_fill.allows_write_until(end)
     }
 
-    /// False while an append may have to wait for write groups or zeros in flight.
+    /// Returns false while an append may have to wait for write groups or for a zero-fill write in flight.
     pub fn is_ready(&self, config: &LogConfig, segments: &Segments) -> bool {
         self.has_room(config) && !(segments.needs_roll() && self.is_zero_filling())
     }
 
-    /// Whether the open write group should be written now. If no write group is in flight, the open one is due
-    /// immediately, unless its entries may linger. While others are in flight, it is due only once it has accumulated
-    /// enough bytes.
+    /// Whether the open write group should be written now. If no write group is in flight, the open group is due
+    /// immediately, unless its entries may linger. While other groups are in flight, the open group is due only once it
+    /// has accumulated enough bytes.
     pub fn is_write_due(&self, config: &LogConfig) -> bool {
         self.begun().is_some_and(|write_group| {
             // The shard holds back a small write group while other requests are queued at the disk.
@@ -252,7 +252,7 @@ impl Writer {
         common.request(io, Purpose::WriteGroupWrite(write_group.number), request);
     }
 
-    /// Writes zeros ahead of small write groups, in the time between two of them.
+    /// Zero-fills the file ahead of small write groups, using the idle time between two write groups.
     pub fn advance_zero_fill(&mut self, common: &mut Common, io: &mut Io<'_>, segments: &Segments) {
         if let Some(active) = segments.active()
             && self.pipeline.is_empty()
@@ -359,7 +359,8 @@ impl Writer {
             for end in &write_group.partition_ends {
                 let cached = &mut partitions.list[end.at as usize].cached;
                 cached.pop_front();
-                // Shrink the list, or each partition would permanently keep the capacity that its largest burst needed.
+                // Shrink the list, because otherwise each partition would permanently keep the capacity that its
+                // largest burst needed.
                 if cached.capacity() > 256 + 4 * cached.len() {
                     cached.shrink_to(2 * cached.len());
                 }
@@ -406,7 +407,8 @@ impl Writer {
         }
         let is_idle = self.is_idle();
         if !is_idle {
-            // The lane is slow, not idle. Move the deadline, so that it does not stay in the past.
+            // Write groups are still open or in flight, so the lane is slow rather than idle. Move the deadline, so
+            // that it does not stay in the past.
             self.delay_padding(common, now);
         }
         is_idle

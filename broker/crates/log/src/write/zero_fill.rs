@@ -51,8 +51,8 @@ impl ZeroFill {
         let margin_bytes =
             blocks((open_bytes + common.config.fill_write_group_bytes_max + 1) as u64);
         let position = self.end.max(active.position + margin_bytes);
-        // No fill is due while one is in flight, or while the zeros reach far enough ahead or to
-        // the end of the file.
+        // No fill is due if another fill is in flight, or if the zeros already reach far enough ahead or to the end of
+        // the file.
         if self.is_in_flight()
             || position >= active.file_bytes.min(active.position + AHEAD_BYTES_MIN)
         {

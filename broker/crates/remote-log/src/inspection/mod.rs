@@ -2,7 +2,7 @@
 //! sweeps the bucket, deleting the objects that no restore point needs.
 //!
 //! The sweep is based on the oldest retained restore point. An object is deleted if that restore point does not
-//! reference it, and if it was written no later than the restore point's root, going by the objects' numbers. No later
+//! reference it, and if the object's number shows that it was written no later than the restore point's root. No later
 //! root can reference such an object either; see [`Root`].
 //!
 //! The bucket holds the only copy of old records, so nothing is deleted while a current root or the newest restore
@@ -38,9 +38,9 @@ pub struct Defect {
     pub lane: LaneId,
     pub object: ObjectId,
     pub error: BucketError,
-    /// For a pack: the unreadable offsets, listed only for its first few partitions.
+    /// The unreadable offsets, if the object is a pack. They are listed only for the pack's first few partitions.
     pub offsets: Vec<(PartitionId, Range<Offset>)>,
-    /// For a pack: the total number of partitions with unreadable offsets.
+    /// The total number of partitions with unreadable offsets, if the object is a pack.
     pub partition_count: usize,
     /// Whether a repair has searched for another copy of the records and found none.
     pub is_lost: bool,
@@ -73,14 +73,14 @@ pub struct Progress {
     pub lane_count: u32,
 }
 
-/// State shared between a running inspection and its caller. If a thorough inspection fails, passing the same state to
-/// the next one lets it resume where the first one stopped.
+/// State shared between a running inspection and its caller. If a thorough inspection fails, the caller can pass the
+/// same state to the next inspection, which then resumes where the failed one stopped.
 #[derive(Debug, Default)]
 pub struct Controls {
     pub progress: Cell<Progress>,
-    /// Checked before each delete request.
+    /// Whether the sweep may delete objects. Checked before each delete request.
     pub may_delete: Cell<bool>,
-    /// If set, a pack whose loss was accepted does not count as a defect, even if no repair has examined it.
+    /// If set, a pack whose loss was accepted does not count as a defect, even if no repair has examined the pack.
     pub trusts_accepted: Cell<bool>,
     /// Nonces of the objects that have had a defect. Every inspection reads these objects, and adds any new defective
     /// ones.
@@ -122,8 +122,8 @@ pub struct Report {
     /// point that is affected. Restore points are immutable, so a repair cannot fix these defects.
     pub earlier_defects: Vec<u64>,
     pub incomplete_point: Option<PointId>,
-    /// The lanes that were swept completely. Each comes with the number of its latest erasure for which no erased data
-    /// remains in the bucket.
+    /// The lanes that were swept completely. Each lane comes with the number of its latest erasure that is complete in
+    /// the bucket, meaning that none of the erased data remains there.
     pub erased: Vec<(LaneId, u64)>,
 }
 
@@ -197,9 +197,10 @@ impl Inspection {
         for (folder, lanes) in by_folder {
             let survey = self.survey(folder, &lanes, &mut report).await?;
 
-            // Sweep only if the oldest retained restore point is one that this inspection has read. Restore points of a
-            // previous owner are never read: if this cluster was restored from an older one, the previous owner's later
-            // restore points do not reference all the objects that this cluster needs.
+            // Sweep only if this inspection has read the oldest retained restore point. It never reads the restore
+            // points of a previous owner of the bucket. This cluster may have been restored from one of that owner's
+            // older restore points, and then that owner's later restore points do not reference all the objects that
+            // this cluster needs.
             if let Some(&(oldest, guide)) = lanes.last()
                 && kept.first().is_some_and(|first| first.id == oldest)
             {
@@ -220,8 +221,8 @@ impl Inspection {
         Ok(report)
     }
 
-    /// Reads the claim. If it is missing, the broker may be seeing the wrong folder or an error page, which would make
-    /// all objects look lost.
+    /// Reads the claim. If the claim is missing, the broker may be seeing the wrong folder or an error page, which
+    /// would make all objects look lost.
     async fn read_claim(&self) -> Result<Claim, BucketError> {
         confirmed(async || claim::read(&self.bucket, self.claim.generation).await).await?
     }
@@ -255,8 +256,8 @@ impl Inspection {
         Ok(by_folder)
     }
 
-    /// Checks one lane's objects, from the current root back to the oldest restore point. In this order, a defective
-    /// object that several of them share is reported for the newest.
+    /// Checks one lane's objects, from the current root back to the oldest restore point. Because of this order, a
+    /// defective object that several roots share is reported for the newest of them.
     async fn survey(
         &self,
         folder: LaneFolder,

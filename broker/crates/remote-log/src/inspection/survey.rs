@@ -18,12 +18,13 @@ use crate::{
 /// Maximum number of partitions listed in a defect.
 const DEFECT_PARTITIONS_MAX: usize = 16;
 
-/// How much a visit reads. Roots, catalog tables and suspects are always read. For objects that are not read, the visit
-/// only checks that they appear in the folder listing.
+/// Selects the objects that a visit reads. Roots, catalog tables and suspects are always read. For objects that are not
+/// read, the visit only checks that they appear in the folder listing.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Depth {
     Index,
-    /// Also reads the lane state and the backup, since no consumer would ever notice damage to them.
+    /// Also reads the lane state and the backup. Consumers never read these, so damage to them would otherwise go
+    /// unnoticed.
     Backup,
     All,
 }
@@ -79,7 +80,7 @@ impl<'a> Survey<'a> {
         self.visit_root(lane.root, depth).await
     }
 
-    /// Skips objects already reached by an earlier visit.
+    /// Checks a root and the objects that it references. Skips objects already reached by an earlier visit.
     pub async fn visit_root(&mut self, stored: ObjectRef, depth: Depth) -> Result<(), BucketError> {
         let Self { bucket, folder, .. } = *self;
         if !self.reached.insert(stored.id) {
@@ -204,7 +205,7 @@ impl<'a> Survey<'a> {
             || self.controls.suspects.borrow().contains(&object.id.nonce)
     }
 
-    /// Reads a root or a catalog. If any of them is unreadable, nothing in this folder is swept.
+    /// Reads a root or a catalog. If any root or catalog is unreadable, nothing in this folder is swept.
     async fn read_index<T>(
         &mut self,
         object: ObjectId,

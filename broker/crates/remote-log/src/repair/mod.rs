@@ -43,8 +43,8 @@ use crate::{
 };
 
 /// The metadata keeps a limited list of accepted pack losses, and forgets the oldest ones. So once the list is longer
-/// than this, a repair records the acceptance in the catalogs instead: it moves the lost offsets to a placeholder that
-/// is marked as accepted, which drops the packs' names.
+/// than this limit, a repair records the acceptance in the catalogs instead. The repair moves the lost offsets to a
+/// placeholder that is marked as accepted, after which the catalogs no longer name the lost packs.
 const NAMED_LOSSES_MAX: usize = 1_024;
 const REPLACED_ROOTS_MAX: usize = 8;
 const EXPIRED_LOSSES_MAX: usize = 65_536;
@@ -85,14 +85,14 @@ pub struct Needed {
 
 #[derive(Debug)]
 pub struct Repaired {
-    /// The caller stores this root.
+    /// The repaired root, which the caller must store.
     pub root: Root,
     /// The new remote log end offsets of the partitions that were rewound.
     pub rewound: BTreeMap<PartitionId, Offset>,
     /// Whether the root is missing records until the lane has renewed its backup.
     pub needs_renewal: bool,
-    /// Whether the root was derived from an earlier one or lists different packs. If so, it may reference erased data
-    /// again.
+    /// Whether the repaired root was derived from an earlier root, or lists different packs than before. If so, it may
+    /// reference erased data again.
     pub has_other_packs: bool,
 }
 
@@ -131,8 +131,8 @@ impl Repair {
     /// # Errors
     /// A bucket request fails, or the cluster's claim is missing from the bucket.
     pub async fn run(mut self, upload: &mut Upload) -> Result<Option<Repaired>, BucketError> {
-        // Check the claim first. If it is missing, the broker may be seeing the wrong folder or an error page, which
-        // would make all objects look lost.
+        // Check the claim first. If the claim is missing, the broker may be seeing the wrong folder or an error page,
+        // which would make all objects look lost.
         let bucket = upload.bucket.clone();
         claim::read(&bucket, self.generation).await?;
 
@@ -207,8 +207,9 @@ impl Repair {
         Ok(Root::default())
     }
 
-    /// For each partition, the offset up to which an earlier root can be trusted. Trust ends at the first transaction
-    /// that was still open when that root was written, because its catalogs lack the transaction's outcome.
+    /// Returns, for each partition, the offset up to which an earlier root can be trusted. That is the start of the
+    /// first transaction that was still open when the root was written, because the root's catalogs lack that
+    /// transaction's outcome.
     fn trusted_ends(&self, earlier: &Root) -> BTreeMap<PartitionId, Offset> {
         let open: BTreeMap<_, _> = earlier.open.iter().flatten().copied().collect();
         let mut ends = BTreeMap::new();
@@ -370,7 +371,8 @@ impl Run<'_> {
             returned::fill(self.upload, window, *root).await?;
         }
 
-        // Any step may find unreadable batches below the log start offset, so those are dropped after each step.
+        // Any step may find unreadable batches below the log start offset, so those batches are dropped after each
+        // step.
         window.drop_dead(partitions);
         for pack in window.packs() {
             if self.is_suspect(&pack) {
@@ -424,7 +426,7 @@ impl Run<'_> {
     }
 
     /// Truncates each partition's remote log at the first unreadable record that is still on disk, so that the lane
-    /// uploads it again. Returns the catalogs that were replaced.
+    /// uploads the records from there on again. Returns the catalogs that were replaced.
     async fn rewind(&mut self) -> Result<Vec<CatalogRef>, BucketError> {
         let mut replaced = Vec::new();
         while self

@@ -107,7 +107,7 @@ impl Scan<'_> {
                 };
                 if withheld.contains(&extent.first) {
                     // The batch is withheld, so list it as unreadable under the lost pack that originally held it. An
-                    // operator accepts a loss by that pack's name.
+                    // operator names that pack to accept the loss.
                     let at = before.partition_point(|lost| lost.extent.next < extent.next);
                     pieces.extend(before[at].unreadable_part(extent.first..extent.next));
                 } else {
@@ -131,8 +131,8 @@ impl Scan<'_> {
             return Ok(());
         }
 
-        // A hole that the lane has recorded hides no abort marker of an open batch. The batches before the hole were
-        // already in the remote log, so the cleaner kept their abort markers.
+        // If the lane has recorded this hole, the hole cannot have contained the abort marker of an open batch. The
+        // batches before the hole were already in the remote log, so the cleaner kept their abort markers.
         if self.needed.holes.contains(&(self.outcomes.next..piece.extent.first)) {
             self.outcomes.pass_hole(piece.extent.first);
         }
@@ -182,7 +182,8 @@ impl Scan<'_> {
 }
 
 impl Outcomes {
-    /// `is_undecided` means that the batch's own outcome is needed. Otherwise the batch matters only if it is a marker.
+    /// Processes the next batch. `is_undecided` means that the batch's own outcome is needed. Otherwise the batch
+    /// matters only if it is a marker.
     pub fn on_batch(&mut self, entry: &IntactEntry<'_>, pack: ObjectId, is_undecided: bool) {
         let offset = entry.header.base_offset;
         if offset > self.next {

@@ -19,8 +19,8 @@ use crate::{Bucket, Catalog, Extent, Lineage, PackRef, StoredPack, Times, intact
 pub struct LostCatalogs {
     pub lsns: Range<Lsn>,
     pub offsets: BTreeMap<PartitionId, Range<Offset>>,
-    /// Whether this is the end of the backup. If so, the lane's state lists the transactions that are still open at the
-    /// end, so their outcome does not count as lost.
+    /// Whether this part is the end of the backup. If so, the lane's state lists the transactions that are still open
+    /// at the end, so their outcome does not count as lost.
     pub is_last: bool,
 }
 
@@ -116,7 +116,7 @@ impl LostCatalogs {
     }
 }
 
-/// A one-byte extent is unreadable, because no entry is that small.
+/// Returns an unreadable extent for these offsets. The extent is one byte long, and no entry is that small.
 fn unreadable(offsets: Range<Offset>) -> Extent {
     Extent {
         first: offsets.start,

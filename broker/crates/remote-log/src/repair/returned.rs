@@ -11,7 +11,8 @@ use corelog_protocol::ids::Offset;
 use super::window::{Piece, Window};
 use crate::{Catalog, ObjectRef, Root, Upload, confirmed};
 
-/// `replaced` is a root that an earlier repair could not read in full.
+/// Replaces the window's placeholders with the extents listed by `replaced`, a root that an earlier repair could not
+/// read in full.
 pub async fn fill(
     Upload { bucket, folder, .. }: &Upload,
     window: &mut Window,

@@ -1,6 +1,6 @@
 //! Searches for copies of unreadable offsets. The candidates are the packs that have batches which no catalog lists.
 //!
-//! Such packs belonged to lost catalogs, or are left over from failed uploads or from before a repack. They contain
+//! These packs belonged to lost catalogs, or are left over from failed uploads or from before a repack. They contain
 //! only committed batches (I27), so any copy of an offset will do.
 
 use std::collections::BTreeMap;
@@ -22,8 +22,8 @@ use crate::{
 type Contents = Vec<(PartitionId, Range<Offset>)>;
 
 pub struct Search {
-    /// The packs to search. Once a pack has been read, its offsets are stored here, so later windows read it again only
-    /// if it has offsets that they need.
+    /// The packs to search. Once a pack has been read, its offsets are stored here, so that a later window rereads the
+    /// pack only if the pack has offsets that the window needs.
     candidates: BTreeMap<ObjectId, Option<Contents>>,
 }
 

@@ -18,7 +18,7 @@ use crate::{
 
 #[derive(Clone, Debug, Default)]
 pub struct Window {
-    /// In offset order. Any offsets between two pieces were removed by the cleaner.
+    /// Each partition's pieces, in offset order. Any offsets between two pieces were removed by the cleaner.
     pub pieces: BTreeMap<PartitionId, Vec<Piece>>,
     pub aborted: AbortedRanges,
     /// Offset ranges that are unreadable but whose transaction outcomes are known, because `aborted` has all of their
@@ -36,7 +36,7 @@ pub struct Piece {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum PieceState {
     Readable,
-    /// Found by a search. The outcomes of its transactional batches are not known yet.
+    /// The piece was found by a search, and the outcomes of its transactional batches are not known yet.
     Undecided,
     Unreadable,
 }
@@ -146,8 +146,8 @@ impl Window {
     }
 
     /// Reads a pack and, if it is damaged, copies its intact batches to new packs. If an operator later accepts the
-    /// loss of the damaged pack, that covers only the batches that are unreadable now, even if the damage has spread in
-    /// the meantime.
+    /// loss of the damaged pack, the acceptance covers only the batches that are unreadable now, even if the damage has
+    /// spread in the meantime.
     pub async fn check_pack(
         &mut self,
         upload: &mut Upload,
@@ -238,7 +238,7 @@ impl Window {
         parts
     }
 
-    /// Stores at least one catalog. `parts` holds the per-partition totals at the start of the window.
+    /// Stores the window as one or more catalogs. `parts` holds the per-partition totals at the start of the window.
     pub async fn store(
         self,
         upload: &mut Upload,

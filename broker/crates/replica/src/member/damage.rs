@@ -25,7 +25,7 @@ impl Replica {
     /// entry. A follower truncates its log there and fetches the entries again. Until the new copies are durable, the
     /// follower still reports those entries as possibly acknowledged.
     ///
-    /// Returns true if either of these happens.
+    /// Returns true if the replica steps down or truncates its log.
     pub fn on_damaged(&mut self, log: &impl LaneLog, now: Monotonic) -> bool {
         let Some(unreadable_end) = log.unreadable_end() else { return false };
         match &self.role {

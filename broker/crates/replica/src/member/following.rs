@@ -96,8 +96,8 @@ impl Replica {
         }
     }
 
-    /// Called when there is disk space again after entries from the leader were dropped for lack of it. Requests them
-    /// again.
+    /// Called when there is disk space again after entries from the leader were dropped because the disk was full.
+    /// Requests those entries again.
     pub fn on_disk_room(&mut self, log: &impl LaneLog) {
         self.request_entries(log);
     }

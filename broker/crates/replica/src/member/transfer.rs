@@ -27,7 +27,8 @@ use crate::report::LaneReport;
 impl Replica {
     /// Whether appends are accepted: this replica serves as leader, and no transfer has paused them.
     pub fn accepts_batches(&self) -> bool {
-        // A lane that has shrunk to one replica accepts batches again once it has reopened as a single-replica lane.
+        // A lane that has shrunk to one replica accepts batches again only once it has reopened as a single-replica
+        // lane.
         let has_shrunk_to_one = self.view.previous_set_counts && self.view.members.len() == 1;
         self.serving_epoch()
             .is_some_and(|epoch| self.transfer_in(epoch).is_none() || self.is_awaiting_learners())
@@ -60,7 +61,7 @@ impl Replica {
         self.is_switching_disk = is_switching_disk;
     }
 
-    /// Sets the brokers that should not lead. This one may be among them.
+    /// Sets the brokers that should not lead, which may include this broker.
     pub fn set_unfit(&mut self, brokers: &[BrokerId]) {
         brokers.clone_into(&mut self.unfit);
     }

@@ -62,8 +62,8 @@ pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusa
     Ok(Change::Access { edits: change.edits, now: cx.now.wall })
 }
 
-/// Rejects a new ACL rule, member or quota for a name that no certificate can have. An existing one can still be
-/// removed.
+/// Rejects a new ACL rule, member or quota for a name that no certificate can have. An existing rule, member or quota
+/// for such a name can still be removed.
 fn check_certificate_name(cx: &Cx<'_>, edit: &AccessEdit) -> Result<(), Refusal> {
     let Some(principal) = edit.principal() else { return Ok(()) };
     let is_new =
@@ -120,7 +120,7 @@ pub(crate) fn describe(
     Ok(reply)
 }
 
-/// The view's access table. With a cluster key, the table must already have its first admin.
+/// Returns the view's access table. If the cluster has a cluster key, the table must already have its first admin.
 fn table<'a>(cx: &'a Cx<'_>) -> Result<&'a AccessTable, Refusal> {
     let table = cx.view.access();
     let is_ready = cx.config.security.is_none() || table.is_initialized();

@@ -99,7 +99,8 @@ fn attachment(
         return Err(OTHER_URL);
     }
 
-    // The settings of a failed first attachment never took effect.
+    // Ignore the recorded settings if no bucket was ever claimed, because the settings of a failed first attachment
+    // never took effect.
     let claimed = record.filter(|record| record.generation > 0);
     let old = claimed.map(|record| record.settings).unwrap_or_default();
     let settings = BucketSettings {

@@ -62,7 +62,7 @@ pub(crate) fn check(
     }
 }
 
-/// Why the view is not confirmed.
+/// Returns the refusal that explains why the view is not confirmed.
 pub(crate) fn unconfirmed(cx: &Cx<'_>, controller: Option<&Controller>, links: &Links) -> Refusal {
     if controller.is_some_and(Controller::is_behind) {
         BEHIND

@@ -9,15 +9,16 @@ use crate::Cx;
 use crate::observe::health::HealthExchange;
 use crate::wire::Links;
 
-/// librdkafka forgets a coordinator that it has not used for this long. `without_topics` in the Kafka Metadata handler
-/// explains why that matters.
+/// A broker that is not alive counts as recently seen until it has been silent for this long. librdkafka forgets a
+/// coordinator that it has not used for the same time. `without_topics` in the Kafka Metadata handler explains why that
+/// matters.
 const RECENT: Nanos = Nanos::from_secs(15 * 60);
 
-/// Builds the reply. Another broker is alive if either holds:
-/// - Its link is up, and its health reports have not stopped. The link of a paused or cut-off broker stays up for a
-///   minute.
-/// - It leads a replicated lane. The controller would have fenced it otherwise, and clients may reach it although this
-///   broker does not.
+/// Builds the reply. Another broker counts as alive if either condition holds:
+/// - Its link is up, and its health reports have not stopped. The link alone proves little, because the link of a
+///   paused or cut-off broker stays up for a minute.
+/// - It leads a replicated lane. The controller would have fenced a dead leader, and clients may reach a broker that
+///   this broker cannot.
 pub(crate) fn reply(cx: &Cx<'_>, links: &Links, health: &mut HealthExchange) -> Reply {
     let mut live_brokers = links.brokers_up();
     live_brokers.retain(|broker| !health.has_fallen_silent(*broker, cx.now.monotonic));

@@ -23,7 +23,7 @@ use crate::step::log_config::reserve_bytes;
 /// Growth in disk usage is averaged over one to two periods of this length.
 const GROWTH_PERIOD: Nanos = Nanos::from_millis(5 * 60_000);
 
-/// No topic has this id.
+/// A sentinel id that no topic has.
 const NO_TOPIC: TopicId = TopicId(u32::MAX);
 
 /// Chooses a page of topics that fills at most half a frame, and has no more partitions than one topic may have.
@@ -47,7 +47,7 @@ pub(crate) fn page(cx: &Cx<'_>, request: Space) -> SpacePage {
 
 #[derive(Debug, Default)]
 pub(crate) struct DiskSpace {
-    /// Also applies to logs that are opened later.
+    /// Whether the operator has paused the cleaner. The pause also applies to logs that are opened later.
     is_cleaner_paused: bool,
     /// Each data directory, as the driver last measured it.
     measures: Vec<DirectoryMeasure>,
@@ -200,8 +200,8 @@ fn lasting_growth(before: &DirectorySpace, now: &DirectorySpace, is_cleaner_paus
     let live = i128::from(now.live) - i128::from(before.live);
     let dead = i128::from(now.dead) - i128::from(before.dead);
 
-    // The cleaner rewrites segments that are at most half live (I16). A trickle of records creates such segments, since
-    // each write group is padded to a block.
+    // The cleaner rewrites segments that are at most half live (I16). A trickle of records creates mostly dead
+    // segments, since each write group is padded to a block.
     if dead >= live && !is_cleaner_paused { live } else { live + dead }
 }
 

@@ -68,7 +68,7 @@ pub(crate) fn list(
         0 => TOPIC_LIST_MAX,
         count => count.min(TOPIC_LIST_MAX),
     };
-    // Assumes the longest names, 249 bytes each.
+    // Size the page for the longest possible topic names, 249 bytes each.
     let count_max = wanted.min((cx.config.frame_bytes_max / TOPIC_BYTES).max(1));
     if !cx.can_hold(cx.view.state().topics().size().min(count_max) * TOPIC_BYTES) {
         return Err(OVERLOADED);
@@ -104,7 +104,7 @@ pub(crate) fn describe(
     }
 }
 
-/// Returns the change that creates an internal topic, if a client has asked for it and it does not exist.
+/// Returns the change that creates an internal topic, if a client has asked for the topic and it does not exist yet.
 pub(crate) fn internal_topic_on_demand(cx: &Cx<'_>, name: &str) -> Option<Change> {
     let settings = internal_settings(cx, name).filter(|_| cx.view.topic(name).is_none())?;
     Some(Change::TopicCreate {
@@ -226,7 +226,8 @@ fn neighbor(cx: &Cx<'_>, subject: &Subject, name: &str) -> Result<TopicId, Refus
     topic.map(|topic| topic.id).ok_or(NO_NEIGHBOR.about(Detail::Topic(name.into())))
 }
 
-/// Returns the change that alters a topic. The controller checks it too, but its outcome cannot say which setting is wrong.
+/// Returns the change that alters a topic. The controller validates the change too, but the controller's outcome cannot
+/// say which setting is wrong.
 fn alteration(cx: &Cx<'_>, subject: &Subject, alter: TopicAlter) -> Result<Change, Refusal> {
     let with_default =
         |edit: ConfigEdit| edit.with_default_retention(cx.config.log.default_retention_ms());

@@ -109,7 +109,8 @@ impl Unconfirmed {
         self.wants_pass = !self.is_empty();
     }
 
-    /// A new pass starts immediately. Requests that its first step does not get to are checked in later time slices.
+    /// A new pass starts immediately. Requests that the pass does not reach in its first step are checked in later time
+    /// slices.
     #[inline]
     pub fn demand(&self) -> Demand {
         if self.unchecked.is_empty() { Demand::prompt_if(self.wants_pass) } else { Demand::Slice }
@@ -130,7 +131,7 @@ impl Unconfirmed {
         self.checked.push_back(waiting);
     }
 
-    /// Keeps this caller's fetch from waiting for records once it is confirmed.
+    /// Keeps this caller's fetch from waiting for records after the confirmation arrives.
     pub fn finish_fetch(&mut self, caller: Caller) {
         let all = self.checked.iter_mut().chain(&mut self.unchecked).chain(&mut self.newer);
         for waiting in all.filter(|waiting| waiting.caller == caller) {

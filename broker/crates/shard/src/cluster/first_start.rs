@@ -7,7 +7,7 @@
 //!
 //! Brokers that joined the cluster later may be missing from the configuration. However, they dial every member, and
 //! send their address to any member that is empty. So an empty broker also waits for `founding_delay` before it starts
-//! a new cluster. Once such a broker has dialed in, the empty broker will only join.
+//! a new cluster. Once one of those later brokers has dialed in, the empty broker will only join.
 //!
 //! If the cluster knows this broker id with other data directories, the broker claims to replace them in its hello. The
 //! other brokers forward the claim to the controller leader, which decides (see `corelog_controller::admission`).
@@ -32,7 +32,8 @@ const CLAIM_VALID_FOR: Nanos = Nanos::from_millis(4 * REDIAL_MS_MAX);
 /// The state of this broker until it has metadata.
 #[derive(Debug)]
 pub(super) struct FirstStart {
-    /// The other brokers with which this one would start a new cluster. `None` if it only joins.
+    /// The other brokers with which this broker would start a new cluster. `None` if this broker can only join a
+    /// cluster.
     founders: Option<BTreeSet<BrokerId>>,
     /// The brokers whose last response agreed to starting a new cluster.
     agreed: BTreeSet<BrokerId>,
@@ -131,8 +132,8 @@ impl ControllerHandler<'_> {
         true
     }
 
-    /// Called when a broker with empty data directories claims to replace its previous ones. Forwards the claim to the
-    /// controller leader if it may succeed, and returns why the broker has to wait.
+    /// Called when a broker with empty data directories claims to replace its previous directories. Forwards the claim
+    /// to the controller leader if the claim may succeed, and returns why the broker has to wait.
     pub fn on_claim(&mut self, cx: &mut Cx<'_>, hello: &PeerHello) -> AdmissionWait {
         let (id, incarnation) = (hello.from.broker, hello.from.incarnation);
         let linked = self.links.brokers_up();

@@ -41,7 +41,7 @@ pub(crate) struct ControllerHandler<'a> {
 
 /// Why a command was not proposed.
 pub(crate) enum NotProposed {
-    /// Can be retried later. The log or the group signals when.
+    /// The proposal can be retried later, when the log or the Raft group signals that it is ready.
     Later,
     Refused(Refusal),
 }
@@ -87,7 +87,7 @@ impl ControllerHandler<'_> {
     /// Why a change cannot be queued now, or `None` if it can.
     fn change_refusal(&self, cx: &Cx<'_>, change: &Change) -> Option<Refusal> {
         let Controller { metadata, group, requests, .. } = &*self.controller;
-        // Brokers register before the first lanes exist.
+        // Registrations are accepted even this early, because brokers register before the first lanes exist.
         let is_early = metadata.state().lanes().is_empty() || cx.view.version() == 0;
         let is_registration = matches!(change, Change::BrokerRegister { .. });
         // An empty broker can end up in a cluster whose version is too old. The broker then accepts no change except
@@ -277,7 +277,8 @@ impl ControllerHandler<'_> {
         let version = self.controller.metadata.state().version();
         for (local, decision) in self.controller.requests.take_later_than(version) {
             let is_done = matches!(decision, Decision::Decided { outcome: Outcome::Done(_), .. });
-            // These replies describe the topic, which needs the view.
+            // The reply to a successful change of this kind describes the topic, which is impossible until the view has
+            // the change.
             if is_done && local.subject != Subject::Other {
                 self.answer_client(cx, local, Err(NOT_DESCRIBED));
             } else {
@@ -286,7 +287,8 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Returns `None` if the request is rejected because the client's account has too many open requests.
+    /// Opens a request from one of this broker's callers. Returns `None` if the request is rejected because the
+    /// client's account has too many open requests.
     fn begin_local(
         &mut self,
         cx: &mut Cx<'_>,
@@ -435,7 +437,7 @@ impl ControllerHandler<'_> {
     pub fn propose_members(&mut self, cx: &mut Cx<'_>) -> bool {
         let changes = self.controller.next_members().filter(|_| !self.lifecycle.is_stopping());
         let Some(changes) = changes else { return false };
-        // Rejected until the previous change is applied. A later tick retries.
+        // The proposal is rejected until the previous membership change is applied. A later tick retries.
         let is_proposed = self.make_room(cx, MEMBER_CHANGE_BYTES_MAX).is_ok()
             && self.controller.group.change_members(&changes, Proposer::Unattended).is_ok();
         if is_proposed {
@@ -578,7 +580,7 @@ impl ControllerHandler<'_> {
         let Controller { metadata, group, requests, .. } = &mut *self.controller;
         let proposers = group.leave();
         let queue = std::mem::take(&mut requests.queue);
-        // Committed by another leader, but never applied here.
+        // These changes were committed by another leader, but never applied here.
         for (local, _) in requests.take_later_than(metadata.state().version()) {
             self.answer_client(cx, local, Err(unknown));
         }

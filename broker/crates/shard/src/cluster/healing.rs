@@ -26,7 +26,8 @@ impl Controller {
         })
     }
 
-    /// A new cluster heals only once it has its first lanes, and with them its version.
+    /// Whether this broker may run self-healing. A new cluster heals only once it has its first lanes, because the
+    /// cluster version is set together with them.
     fn may_heal(&self) -> bool {
         self.is_leading() && self.metadata.state().has_minimum_version()
     }
@@ -104,7 +105,7 @@ impl Controller {
         healer.next_vote_change(self.time(), facts)
     }
 
-    /// Notifies the healer of an operator's change, so that it does not interfere.
+    /// Notifies the healer of an operator's change, so that the healer does not interfere with the change.
     pub(super) fn on_change_proposed(&mut self, change: &Change) {
         let Change::Operate { operation, .. } = change else { return };
         let lane = match operation {

@@ -19,8 +19,8 @@ pub(super) struct LaneGrowth {
 }
 
 impl LaneGrowth {
-    /// Makes the pools be checked again. Called when a broker or disk space may have become available, because neither
-    /// changes the metadata version that normally triggers the check.
+    /// Forces another check of the pools. Called when a broker or disk space may have become available, because neither
+    /// event changes the metadata version, which normally triggers the check.
     pub fn check_pools_again(&mut self) {
         self.pools_checked_version = None;
     }
@@ -80,8 +80,8 @@ impl Controller {
         matches!(outcome, Outcome::Done(_)).then_some(lanes)
     }
 
-    /// The command that adds lanes for a large number of partitions, if it is due. It does not wait for other proposals
-    /// to finish, because topics are often created back to back for a long time.
+    /// Returns the command that adds lanes for a large number of partitions, if it is due. The command does not wait
+    /// for other proposals to finish, because topics are often created back to back for a long time.
     pub fn due_lanes(&mut self, config: &ShardConfig) -> Option<Command> {
         let state = self.metadata.state();
         if !self.group.has_proposals() {
@@ -107,7 +107,7 @@ fn limits(config: &ShardConfig) -> add_lanes::LaneLimits {
         led_per_shard: config.log.lanes_per_shard_max as usize,
         // Each log may have one write group in flight, and together they may use a quarter of the memory.
         replicas_per_shard: config.memory_bytes / 4 / WRITE_GROUP_BYTES_TARGET,
-        // The segments that I16 allows a lane in addition to its records.
+        // Allow for the four segments that a lane may use in addition to its records (I16).
         bytes_per_replica: 4 * config.log.segment_bytes,
     }
 }

@@ -97,7 +97,7 @@ impl ControllerHandler<'_> {
             self.controller.on_contact(from);
         }
 
-        // Not a member: this broker is still recovering, or its metadata has failed.
+        // There is no Raft node if this broker is still recovering, or if its metadata has failed.
         let Some(node) = self.controller.group.node_mut() else {
             cx.counters.peer_frames_dropped += 1;
             return Received::Done;
@@ -142,7 +142,8 @@ impl ControllerHandler<'_> {
         None
     }
 
-    /// Returns true if the record was sent. It is resent only after a delay.
+    /// Sends this broker's record to another broker. Returns true if the record was sent, in which case it is resent
+    /// only after a delay.
     fn send_own_record(&mut self, cx: &mut Cx<'_>, to: BrokerId, record: BrokerRecord) -> bool {
         let is_sent = self.send_record(cx, to, record);
         if is_sent {
@@ -155,8 +156,8 @@ impl ControllerHandler<'_> {
         self.send(cx, to, FrameKind::PeerChange, &encode_record(record))
     }
 
-    /// Sends this broker's record to another broker when a connection to its shard 0 comes up. The other broker may
-    /// have been down when this one joined, and may not have it in its configuration.
+    /// Sends this broker's record to another broker when a connection to that broker's shard 0 comes up. The other
+    /// broker may have been down when this broker joined, and may not have this broker in its configuration.
     pub(crate) fn announce_self(&mut self, cx: &mut Cx<'_>, to: BrokerId) {
         if self.controller.may_announce() {
             let record = self.controller.record_to_register(cx.config);
@@ -179,9 +180,9 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Handles a broker's record, sent either by that broker or, to a joining broker, by another one. Returns true if
-    /// nothing is left to do, because this broker is not the leader, already knows the record, or got it from a clone
-    /// of a broker.
+    /// Handles a broker's record. A broker sends its own record, and a joining broker also receives the records of
+    /// third brokers. Returns true if nothing is left to do, because this broker is not the leader, already knows the
+    /// record, or got the record from a clone of a broker.
     pub(super) fn on_registration(
         &mut self,
         cx: &mut Cx<'_>,
@@ -202,16 +203,16 @@ impl ControllerHandler<'_> {
             return !is_leading;
         }
 
-        // The sender may have joined or moved while this broker was down. This broker needs its address to respond, and
-        // the sender learns of the leader only from that response.
+        // The sender may have joined or moved while this broker was down. This broker needs the sender's address to
+        // respond, and the sender learns of the leader only from that response.
         links.learn_address(from, record.address);
 
         let state = self.controller.metadata.state();
         let is_registered = self.controller.is_registered(record);
         let leader = self.controller.leader_elsewhere().filter(|leader| *leader != from);
-        // Send all brokers' addresses to a sender that is joining, even if it is already a learner. A voter has them
-        // already. Leave out this broker's own record, because the receiver would respond to it with more records, in
-        // an endless loop.
+        // Send all brokers' addresses to a sender that is joining, even if it is already a learner. A voter already has
+        // the addresses. Leave out this broker's own record, because the receiver would respond to it with more
+        // records, in an endless loop.
         let members = self.controller.members();
         if !members.is_some_and(|members| members.is_voter(member_id(from))) {
             let is_other = |other: &&BrokerRecord| other.id != from && other.id != cx.config.broker;
@@ -221,7 +222,7 @@ impl ControllerHandler<'_> {
             }
         }
 
-        // Forwards only records that a broker has sent itself, so each is forwarded only once.
+        // Forward a record only if it is the sender's own, so that each record is forwarded only once.
         if let Some(leader) = leader.filter(|_| !is_leading && !is_registered) {
             self.send_record(cx, leader, record.clone());
         }

@@ -9,7 +9,8 @@ use corelog_controller::raft::{
 
 use super::records::Records;
 
-/// `P` identifies where a proposal came from, and is returned with the proposal's result.
+/// This broker's state in the Raft group. `P` identifies where a proposal came from, and is returned with the
+/// proposal's result.
 #[derive(Debug)]
 pub struct Group<P> {
     phase: Phase,
@@ -164,7 +165,7 @@ impl<P> Group<P> {
     pub fn checkpoint(&mut self, image: Vec<u8>) {
         match self.node_mut().and_then(|node| node.checkpoint(image.into())) {
             Some((first, last)) => self.records.begin_checkpoint(first, last),
-            // A snapshot from the leader is not durable yet.
+            // No checkpoint is possible while a snapshot from the leader is not durable yet.
             None => self.records.postpone_checkpoint(),
         }
     }

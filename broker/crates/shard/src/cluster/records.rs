@@ -21,8 +21,8 @@ pub struct Records {
     checkpoint: Option<Checkpoint>,
     /// Oldest record that was not durable at the last tick.
     oldest_at_tick: Option<RecordNumber>,
-    /// Number of consecutive ticks in which that record stayed the same. A Raft group tick is 50 ms, so a disk counts
-    /// as stalled after 1 s.
+    /// Number of consecutive ticks in which `oldest_at_tick` stayed the same. A Raft group tick is 50 ms, so a disk
+    /// counts as stalled after 1 s.
     idle_ticks: IdleTicks,
 }
 
@@ -33,8 +33,8 @@ enum CheckpointNeed {
     None,
     /// The log has begun a new segment.
     Due,
-    /// The checkpoint was not possible, for example because it did not fit on the disk. Changes now take priority over
-    /// it.
+    /// The checkpoint was not possible, for example because it did not fit on the disk. Metadata changes now take
+    /// priority over the checkpoint.
     Postponed,
 }
 
@@ -42,7 +42,7 @@ enum CheckpointNeed {
 struct Checkpoint {
     first: RecordNumber,
     last: RecordNumber,
-    /// Where the first record is in the log, once it is appended.
+    /// LSN of the checkpoint's first record, once that record is appended.
     first_lsn: Option<Lsn>,
 }
 
@@ -166,7 +166,7 @@ impl Records {
         self.idle_ticks.is_stalled()
     }
 
-    /// For tests without a log: takes the waiting records, and the number of the last one.
+    /// Takes the waiting records, and the number of the last one. Used by tests that have no log.
     #[cfg(test)]
     pub fn take_waiting(&mut self) -> (RecordNumber, Vec<Vec<u8>>) {
         let last = self.waiting.back().expect("some records").0;

@@ -29,7 +29,7 @@ const RETRY_TICKS: u32 = 10;
 pub(super) struct Registration {
     /// Ticks until the next attempt.
     ticks_left: u32,
-    /// This broker has announced its address to all connected brokers since its registration.
+    /// Whether this broker has announced its address to all connected brokers since its registration.
     has_announced: bool,
     /// Number of join requests so far. Each goes to the next known broker.
     join_requests: usize,
@@ -40,8 +40,8 @@ pub(super) struct Registration {
 
 /// Next step of the registration.
 pub(super) enum RegistrationStep {
-    /// Send the record to all connected brokers. One that was down during the registration has no other way to learn
-    /// the address, and may be needed for a quorum.
+    /// Send the record to all connected brokers. A broker that was down during the registration has no other way to
+    /// learn the address, and may be needed for a quorum.
     Announce,
     /// Propose the record: this broker is the leader.
     Propose(Box<Command>),
@@ -94,7 +94,7 @@ impl Controller {
         if self.metadata.state().settings().version < CLUSTER_VERSION_0_5 {
             record = self.record_without_pools(config);
         }
-        // An empty broker may have dialed a cluster that is too old to decode options.
+        // A broker with empty data directories may have dialed a cluster that is too old to decode broker options.
         if !self.metadata.state().has_minimum_version() {
             record.options = BrokerOptions::default();
         }
@@ -108,8 +108,8 @@ impl Controller {
         let mut record = BrokerRecord { shards: layout.ordinary_shards(), ..own_record(config) };
         record.options.pools.clear();
 
-        // Before the first lanes exist, leave out the disks reserved for pools, so that those lanes are not placed on
-        // them. Afterwards all disks must be listed, because a disk that is left out would count as lost.
+        // Before the first lanes exist, leave out the disks reserved for pools, so that the first lanes are not placed
+        // on those disks. Afterwards all disks must be listed, because a disk that is left out would count as lost.
         if self.metadata.state().lanes().is_empty() {
             record.directories = config
                 .present_directories()

@@ -3,8 +3,8 @@
 //!
 //! The broker registers its new process like a joining broker, and the other members commit that registration without
 //! it. A snapshot that contains the registration is therefore newer than every entry that the broker has ever
-//! acknowledged. And no candidate can still win with one of the broker's earlier votes, because such a candidate lacks
-//! the registration, which a quorum has.
+//! acknowledged. And no candidate can still win with one of the broker's earlier votes, because that candidate's log
+//! lacks the registration, which a quorum has stored.
 //!
 //! A broker with empty data directories follows the same rule, since its previous directories may have voted under its
 //! id.

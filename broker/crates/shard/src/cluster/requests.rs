@@ -73,7 +73,7 @@ pub(super) enum Subject {
     ClusterStatus {
         lanes_after: LaneId,
     },
-    /// A deletion or an operation; the result shows which.
+    /// The request is a deletion or an operation. Its result shows which of the two.
     Other,
 }
 
@@ -242,7 +242,7 @@ pub(super) struct Requests {
     pub replies: Vec<(Requester, Decision)>,
     /// Client responses that wait until every shard has the given version, in version order.
     awaiting_views: VecDeque<(u64, LocalRequest, Decision)>,
-    /// Client responses that then wait for the other brokers.
+    /// Client responses whose change has reached every shard, and that now wait for the other brokers.
     pub rollouts: Rollouts,
     /// Version that each shard has applied.
     applied_versions: Vec<u64>,
@@ -255,7 +255,7 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    /// For `life`, see [`ForwardedRequests::new`].
+    /// Creates the empty state. For `life`, see [`ForwardedRequests::new`].
     pub fn new(shards: u16, life: u64) -> Self {
         Self {
             queue: VecDeque::new(),
@@ -373,7 +373,7 @@ impl ForwardedRequests {
         Self { open: BTreeMap::new(), next_token: life }
     }
 
-    /// Clients can fill only half of the table.
+    /// Whether the table is full. Requests from clients can fill only half of it.
     pub fn is_full(&self) -> bool {
         self.open.len() >= 2 * CHANGES_QUEUED_MAX
     }

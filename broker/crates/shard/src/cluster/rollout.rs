@@ -101,8 +101,8 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Responds to the changes that all brokers have, and to those that have timed out. With `is_last_chance`, responds
-    /// to all of them.
+    /// Responds to the changes that all brokers have applied, and to those that have timed out. If `is_last_chance` is
+    /// set, responds to all waiting changes.
     pub(super) fn answer_rollouts(&mut self, cx: &mut Cx<'_>, is_last_chance: bool) {
         for rollout in std::mem::take(&mut self.controller.requests.rollouts.waiting) {
             let requests = &mut self.controller.requests;

@@ -47,7 +47,8 @@ pub(crate) struct Standing {
 /// The result of a broker's last check of the bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Access {
-    /// Checks cost requests, so they run only while a broker has failures.
+    /// The broker has not checked the bucket. Checks cost bucket requests, so they run only while some broker has
+    /// failures.
     Unchecked,
     Works,
     Fails,
@@ -217,16 +218,16 @@ impl Standings {
     }
 }
 
-/// Brokers running release 0.4.0 do not support standings.
+/// Whether the brokers exchange standings. Brokers running release 0.4.0 do not support them.
 fn are_exchanged(cx: &Cx<'_>) -> bool {
     cx.view.state().settings().version >= CLUSTER_VERSION_0_5
 }
 
 /// Broker counts, grouped by how their clocks compare with this broker's.
 struct Clocks {
-    /// Includes the brokers that have sent no standing.
+    /// Number of all brokers, including those that have sent no standing.
     all: usize,
-    /// Includes this broker.
+    /// Number of brokers whose clock agrees with this broker's, including this broker.
     agreeing: usize,
     ahead: usize,
     behind: usize,
@@ -240,8 +241,9 @@ impl Clocks {
         2 * (self.agreeing + self.ahead) > self.all
     }
 
-    /// The median clock is never considered wrong, and is always confirmed, so some broker can always expire records.
-    /// In a tie the slower clocks win, since they keep records longer.
+    /// Whether this broker's clock counts as wrong. The median clock is never considered wrong, and is always
+    /// confirmed, so some broker can always expire records. In a tie the slower clocks win, since they keep records
+    /// longer.
     fn is_own_wrong(&self) -> bool {
         2 * self.behind >= self.all.max(1) || 2 * self.ahead > self.all
     }

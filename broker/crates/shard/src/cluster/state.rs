@@ -58,7 +58,7 @@ pub(crate) struct Controller {
     /// Set, together with `rejoin`, while this broker has never had metadata.
     pub(super) first_start: Option<FirstStart>,
     pub(super) claims: Claims,
-    /// Supervises lanes while this broker is the controller leader. `None` without a cluster.
+    /// Supervises lanes while this broker is the controller leader. `None` on a standalone broker.
     pub(super) supervisor: Option<Supervisor>,
     /// The brokers' disk reports, collected while this broker is the controller leader.
     usage: Usage,
@@ -179,7 +179,8 @@ impl Controller {
     }
 
     /// The clock for lane supervision, derived from the ticks since startup. A process pause counts as a single tick,
-    /// so the process does not declare other brokers unreachable because of messages that it could not receive.
+    /// so the process does not declare other brokers unreachable because of messages that it could not receive while
+    /// paused.
     pub(super) fn time(&self) -> Monotonic {
         Monotonic(0) + Nanos(self.ticks.saturating_mul(Nanos::from_millis(GROUP_TICK_MS).0))
     }
@@ -228,7 +229,7 @@ impl Controller {
         let node = node_config(config);
         let is_corrupt = report.entries_corrupt > 0;
         // If the log lost all its records at an earlier startup, recovery now finds no missing range. The metadata is
-        // incomplete nevertheless, so this broker must not bootstrap a new group.
+        // still incomplete, so this broker must not bootstrap a new group.
         let is_incomplete = report.has_lost_files && replay.salvage().0.is_none();
 
         // A broker that has forgotten its votes or entries could help elect a leader that lacks committed entries.
@@ -241,8 +242,8 @@ impl Controller {
             return self.group.start(RaftNode::join(node, random));
         }
         if is_corrupt || is_incomplete {
-            // A missing command may have assigned ids, which a new command could assign a second time. So the remaining
-            // metadata is served, but can never change.
+            // A missing command may have assigned ids, and a new command could assign the same ids again. So the
+            // remaining metadata is served, but can never change.
             self.metadata.fail();
         }
 
@@ -687,7 +688,7 @@ mod tests {
         let is_left = whole.metadata.is_failed() && whole.group.node().is_none();
         assert!(is_left, "what is missing is not known");
         assert_eq!(whole.metadata.state(), controller.metadata.state());
-        // The record for "c" is second to last.
+        // The record for topic "c" is second to last.
         disk.remove(disk.len() - 2);
         let damaged = start(&disk, true);
         let state = damaged.metadata.state();

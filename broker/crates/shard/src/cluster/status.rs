@@ -21,12 +21,12 @@ use corelog_replica::DiskUsage;
 use super::registration::own_record;
 use crate::Cx;
 
-/// Upper bounds for a lane, a replica, a broker and a disk in a reply, in bytes.
+/// Upper bounds on the encoded size of a lane, a replica, a broker and a disk in a reply, in bytes.
 const LANE_BYTES: usize = 192;
 const REPLICA_BYTES: usize = 96;
 const BROKER_BYTES: usize = 768;
 const DISK_BYTES: usize = 40;
-/// Upper bounds for a pool without its lane list, and for the pool's name in a lane.
+/// Upper bound on the encoded size of a pool without its lane list, in bytes. It also bounds the pool's name in a lane.
 const POOL_BYTES: usize = 96;
 
 fn lane_bytes(lane: &LaneRecord) -> usize {

@@ -1,7 +1,7 @@
 //! The controller's steps at startup, on each tick, when other brokers join or leave, and at shutdown.
 //!
-//! Many steps feed input to the Raft group. It is the caller that then runs the group, because doing so may change the
-//! view of all shards.
+//! Many steps feed input to the Raft group. Running the group afterwards is left to the caller, because it may change
+//! the view of all shards.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::{METADATA_LOST, REMOVED, STOPPING};
@@ -30,7 +30,7 @@ impl ControllerHandler<'_> {
         random: Random,
     ) -> bool {
         self.controller.end_recovery(cx.config, report, random);
-        // Apply the committed commands first. Then, if this is the group's only member, it elects itself.
+        // Apply the committed commands first. Then, if this broker is the group's only member, it elects itself.
         self.run_group(cx);
         if !cx.config.is_clustered()
             && let Some(node) = self.controller.group.node_mut()
@@ -155,7 +155,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Fails the requests that were forwarded to this broker.
+    /// Fails the requests that were forwarded to `broker`.
     pub fn fail_forwarded_to(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         self.fail_forwarded(cx, |request| request.leader == broker);
     }

@@ -15,17 +15,17 @@ use corelog_protocol::pool::ShardLayout;
 use crate::Cx;
 use crate::lanes::Lanes;
 
-/// Upper bound for a topic in a reply, without its partitions, in bytes.
+/// Upper bound on the size of a topic in a reply, without its partitions, in bytes.
 pub(crate) const TOPIC_BYTES: usize = 320;
 
-/// Upper bounds for a partition, a broker, and a replica in a reply, in bytes.
+/// Upper bounds on the size of a partition, a broker, and a replica in a reply, in bytes.
 const PLACE_BYTES: usize = 64;
 const BROKER_BYTES: usize = 160 + RACK_BYTES_MAX + 8;
 const REPLICA_BYTES: usize = 12;
-/// Upper bound for a config in a reply, without its value, in bytes.
+/// Upper bound on the size of a config in a reply, without its value, in bytes.
 const CONFIG_BYTES: usize = 96;
 
-/// Whether the cluster has more than one broker. If so, clients get the addresses of all.
+/// Whether the cluster has more than one broker. If so, clients get the addresses of all brokers.
 fn has_peers(view: &View) -> bool {
     view.state().brokers().nth(1).is_some()
 }
@@ -36,7 +36,7 @@ pub(crate) fn replicas_of(view: &View, topic: &Topic) -> u8 {
     lane.map_or(1, |lane| u8::try_from(lane.replicas.len()).unwrap_or(u8::MAX)).max(1)
 }
 
-/// Upper bound for [`topic_info`] in a reply, in bytes.
+/// Upper bound on the size of [`topic_info`] in a reply, in bytes.
 pub(crate) fn topic_info_bytes_max(view: &View, topic: &Topic) -> usize {
     let partitions = topic.settings.partitions as usize;
     let copies = partitions * usize::from(view.state().new_topic_replicas());

@@ -41,7 +41,7 @@ enum RoundState {
 }
 
 impl ViewCheck {
-    /// `life` is a random number chosen once per process.
+    /// Creates the check. `life` is a random number chosen once per process.
     pub fn new(life: u64) -> Self {
         Self {
             salt: life.rotate_left(32),

@@ -42,7 +42,8 @@ impl ProduceHandler<'_> {
         }
         if !level.is_durable() {
             pending.take_caller();
-            // A single replica is its own quorum. Levels below durable only need its memory.
+            // A single replica is its own quorum, so the non-durable levels are reached as soon as the batch is in its
+            // memory.
             self.acknowledge_now(cx, lane, new, &pending, Durability::QuorumMemory);
         }
         self.lanes[lane].push_pending(pending);
@@ -65,7 +66,8 @@ impl ProduceHandler<'_> {
             log.flush_now();
         }
         let appended = Appended {
-            // The duplicate waits for the last entry in the log, because its own entry may have left the queue already.
+            // The duplicate waits for the last entry in the log, because the original batch may have left the pending
+            // queue already.
             lsn: Lsn(log.next_lsn().0 - 1),
             partition_at: 0,
             base_offset: known.base_offset,
@@ -123,7 +125,8 @@ impl ProduceHandler<'_> {
         let lane = &mut self.lanes[lane];
         let mut stages = lane.stage_times(pending, cx.now.monotonic);
         if pending.level == Durability::QuorumMemory {
-            // This level waits for the followers, and not for the leader's disk.
+            // This level waits for the followers and not for the leader's disk, so count the disk time as part of the
+            // quorum stage.
             let disk_ns = take(&mut stages.write_ns).saturating_add(take(&mut stages.flush_ns));
             stages.quorum_ns = stages.quorum_ns.saturating_add(disk_ns);
         }
@@ -225,7 +228,8 @@ impl ProduceHandler<'_> {
     }
 }
 
-/// `bytes` is the size of the stored entry, or 0 for a duplicate, which adds no entry.
+/// Builds the pending acknowledgment for a batch. `bytes` is the size of the stored entry, or 0 for a duplicate, which
+/// adds no entry.
 #[inline]
 fn new_pending_ack(new: &NewBatch, appended: &Appended, bytes: u32, now: Monotonic) -> PendingAck {
     PendingAck {

@@ -1,9 +1,9 @@
 //! Computes a consumer's lag: counts the records that it will receive from a given offset, and finds the first of them.
 //!
-//! Markers, aborted records and offsets removed by compaction do not count as lag. Only the batch headers identify
-//! them, but monitoring tools query every partition of every group. The search therefore reads only a little, and
-//! counts the unread offsets as records. A consumer that has caught up gets exactly 0, and one that is far behind gets
-//! an upper bound.
+//! Markers, aborted records and offsets removed by compaction do not count as lag. They can be identified only by
+//! reading batch headers, which is expensive because monitoring tools query every partition of every group. The search
+//! therefore reads only a little, and counts the unread offsets as records. A consumer that has caught up gets exactly
+//! 0, and one that is far behind gets an upper bound.
 //!
 //! Records of open transactions count, because they may still be committed. `offsets.rs` runs the reads.
 
@@ -17,8 +17,8 @@ use corelog_protocol::message::OffsetsAnswer;
 use crate::Cx;
 use crate::step::work::cost;
 
-/// A backlog of more offsets than this is not counted exactly. Such a backlog needs no read unless it contains aborted
-/// records, because otherwise there is a real record near its start.
+/// A backlog of more offsets than this is not counted exactly. A backlog that long needs no read unless it contains
+/// aborted records, because otherwise there is a real record near its start.
 pub(super) const EXACT_OFFSETS_MAX: u64 = 1_000;
 
 /// Size of one read, in bytes.
@@ -81,7 +81,7 @@ impl BacklogSearch {
                 self.read_bytes += u64::from(bytes);
                 self.is_stuck = self.next == before;
             }
-            // Compaction has removed the rest.
+            // Compaction has removed all remaining records.
             Read::AtEnd => self.next = bounds.committed_end,
             Read::OutOfRange { log_start, .. } if log_start > self.next => self.next = log_start,
             _ => self.is_stuck = true,

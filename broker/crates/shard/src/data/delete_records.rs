@@ -19,7 +19,7 @@ use crate::step::loan::Permits;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Limits the requests that may wait on one shard, because each step checks all of them.
+/// Limits the number of deletion requests that may wait on one shard, because each step checks all of them.
 pub(crate) type DeletionPermits = Permits<128>;
 const WAIT_MS_MAX: u32 = 60_000;
 
@@ -29,7 +29,7 @@ pub(crate) struct Deletion {
     caller: Caller,
     request: DeleteRecords,
     lane: LaneIndex,
-    /// The log forgets the request when this epoch ends.
+    /// The leader epoch in which the request was accepted. The log forgets the request when this epoch ends.
     epoch: Epoch,
     deadline: Monotonic,
     _permit: Charge,

@@ -1,4 +1,5 @@
-//! Batches that another shard has forwarded. They have no receive buffer to wait in, so they wait in their lane.
+//! Batches that another shard has forwarded. A forwarded batch has no receive buffer to wait in, so it waits in a queue
+//! at its lane.
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_base::account::{Account, Use, share};

@@ -49,14 +49,15 @@ struct OffsetsJob {
     has_paused: bool,
     queries: Vec<OffsetsQuery>,
     answers: Vec<OffsetsAnswer>,
-    /// The search of the first unanswered query, once it has begun.
+    /// The search for the first unanswered query, once that search has begun.
     searching: Option<Searching>,
     loan: Loan,
 }
 
 #[derive(Debug)]
 struct Searching {
-    /// Holds the bounds from when the search started. A client that finds no record starts at this high watermark.
+    /// The answer so far, with the partition bounds from when the search started. If the search finds no record, the
+    /// client starts at the high watermark in these bounds.
     answer: OffsetsAnswer,
     search: Search,
     /// Whether the search has called the log. If so, the search is not abandoned at `QUOTA_WAIT_MAX`, because the
@@ -153,7 +154,7 @@ impl OffsetsJobs {
         self.damaged.pop()
     }
 
-    /// See [`TimestampSearch::end_at_corruption`].
+    /// Ends a request's search at a corrupt record. See [`TimestampSearch::end_at_corruption`].
     pub fn end_at_corruption(&mut self, id: JobId, is_retriable: bool) {
         let searching = self.jobs.get_mut(id).and_then(|job| job.searching.as_mut());
         if let Some(Searching { search: Search::Timestamp(search), .. }) = searching {
@@ -236,7 +237,8 @@ impl OffsetsHandler<'_> {
         };
         let id = self.offsets.jobs.insert(job);
         self.offsets.by_caller.insert(caller, id);
-        // Searches wait for `run_ready`, which limits the work of all requests together.
+        // Run with a work budget of 0, which leaves any search to `run_ready`. That function limits the work of all
+        // requests together.
         self.run(cx, id, 0);
     }
 
@@ -382,7 +384,8 @@ impl Searching {
                 let start = start.max(bounds.log_start);
                 let is_far = bounds.high_watermark.0.saturating_sub(start.0) > EXACT_OFFSETS_MAX;
                 if is_far && lane.log().is_in_bucket((partition, 0), start) {
-                    // Monitoring tools ask often, and must neither wait for the bucket nor incur bucket request costs.
+                    // Do not search the bucket. Monitoring tools ask often, and must neither wait for the bucket nor
+                    // incur bucket request costs.
                     answer.offset_at = Some(start);
                     Search::Done
                 } else if is_far && !lane.log().has_aborted(partition) {
@@ -419,7 +422,8 @@ impl Searching {
         }
     }
 
-    /// Hands a batch to the helper thread to search. Ends the search if its account has no memory left for the copy.
+    /// Hands a copy of a batch to the helper thread to search. Ends the search if the client's account has no memory
+    /// left for the copy.
     fn offload(&mut self, cx: &mut Cx<'_>, loan: &Loan, id: JobId, batch: CostlyBatch) {
         let bytes = batch.body.len();
         match std::mem::replace(&mut self.search, Search::Done) {

@@ -138,7 +138,8 @@ impl ProduceHandler<'_> {
     ) -> Result<(), NotAppended> {
         let Arrival { caller, lane, produce, is_query, dialect } = arrival;
 
-        // Admission comes first: a batch that waits is dispatched again, and should not be checked each time.
+        // Check admission before validating the batch. A batch that has to wait is dispatched again, and should not be
+        // validated each time.
         self.admit_received(cx, caller, lane, &produce, batch, received_at)?;
         let is_bulk = self.connections.sessions().is_bulk(cx, caller, batch.len);
         self.admit_to_window(cx, lane, caller, &produce, batch, is_bulk)?;
@@ -184,7 +185,7 @@ impl ProduceHandler<'_> {
         outcome
     }
 
-    /// Accepts a batch copied from another shard. It has no receive buffer to wait in, so it is queued.
+    /// Accepts a batch copied from another shard. The batch has no receive buffer to wait in, so it is queued.
     fn on_forwarded(
         &mut self,
         cx: &mut Cx<'_>,
@@ -304,7 +305,7 @@ impl ProduceHandler<'_> {
 
     #[cold]
     fn memory_refusal(&mut self, cx: &Cx<'_>, produce: &Produce, bytes: u32) -> Refusal {
-        // A retry would fail again.
+        // The batch can never be stored, so do not return a retriable error.
         if bytes as usize > storable_bytes_max(cx.config) {
             return BATCH_TOO_LARGE;
         }
@@ -396,8 +397,8 @@ impl ProduceHandler<'_> {
                 DedupResult::Unknown if may_begin_anywhere(new, producer) => {
                     is_producer_unknown = true
                 }
-                // A query is not refused because of its sequence. It consists of only a header, which no checksum
-                // protects, so only the full batch can be refused for that reason.
+                // Never refuse a query because of its sequence. A query consists of only a header, which no checksum
+                // protects, so its sequence may be corrupt. Only the full batch can be refused for its sequence.
                 _ if is_query => {}
                 refused => {
                     cx.counters.batches_out_of_sequence += 1;

@@ -13,8 +13,8 @@ use crate::lanes::lane::Lane;
 
 /// How long a producer may wait for a reply from a former leader. librdkafka's `socket.timeout.ms` is one minute.
 const GAP_RETRY_WINDOW: Nanos = Nanos::from_secs(75);
-/// The same window for a producer that the lane does not know. It is short because the lane may simply have forgotten
-/// the producer, in which case waiting does not help.
+/// Replaces `GAP_RETRY_WINDOW` for a producer that the lane does not know. This window is short because the lane may
+/// simply have forgotten the producer, in which case waiting does not help.
 const FIRST_BATCH_WINDOW: Nanos = Nanos::from_secs(5);
 
 const GAP_AFTER_LEADER_CHANGE: Refusal = Refusal {
@@ -36,7 +36,7 @@ pub(super) fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) ->
         (Dialect::Native, Some(previous)) => {
             log.producers().deduplicate_resequenced(producer, previous, &new.sender)
         }
-        // A Kafka client does not say whether it has sent the batch before.
+        // A Kafka client does not say whether it has sent the batch before, so assume that it has.
         (Dialect::Kafka { .. }, _) => {
             log.producers().deduplicate(&producer.without_crc(), true, &new.sender)
         }
@@ -47,8 +47,8 @@ pub(super) fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) ->
 /// from a refusal.
 pub(super) fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> bool {
     let Dialect::Kafka { follows_unconfirmed, may_join, .. } = new.dialect else { return false };
-    // In version 2, every transaction starts at sequence 0, so this batch must have overtaken one that a former leader
-    // refused.
+    // In version 2 of Kafka's transaction protocol, every transaction starts at sequence 0. So a batch with another
+    // sequence must have overtaken an earlier batch that a former leader refused.
     let has_overtaken = new.checked.is_transactional && may_join && producer.sequence != 0;
     !follows_unconfirmed && !has_overtaken
 }
@@ -79,8 +79,8 @@ pub(super) fn kafka_refusal(
     }
 
     // After an abort, librdkafka reuses the sequence of an unacknowledged batch for other records, so only a batch of
-    // the open transaction can be a retry. Storing this batch would be wrong too, because it may be a late copy of the
-    // aborted batch.
+    // the open transaction can be a retry. Storing this batch as a new one would be wrong too, because it may be a late
+    // copy of the aborted batch.
     let open = lane
         .log()
         .transactions()

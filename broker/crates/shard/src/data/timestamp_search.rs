@@ -33,7 +33,7 @@ pub(super) enum SearchStep {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct FoundRecord {
     pub offset: Offset,
-    /// `None` if the record is unreadable, in which case it may match.
+    /// The record's timestamp. `None` if the record is unreadable, in which case the record may be a match.
     pub timestamp: Option<i64>,
 }
 
@@ -85,7 +85,8 @@ impl TimestampSearch {
         };
     }
 
-    /// Handles the result of a read, like [`Self::on_skipped`].
+    /// Handles the result of a read. As in [`Self::on_skipped`], the step does not change while the log is waiting or
+    /// busy.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -124,7 +125,8 @@ impl TimestampSearch {
         }
     }
 
-    /// Stops after one time slice. The next iteration rereads the remaining batches.
+    /// Searches the batches of a read, and stops after one time slice. The next iteration rereads the remaining
+    /// batches.
     fn search_entries(
         &mut self,
         cx: &mut Cx<'_>,
@@ -201,8 +203,8 @@ impl TimestampSearch {
         self.filter.offsets.start = self.filter.offsets.start.max(offset);
     }
 
-    /// The unreadable records may contain the match. A consumer that starts there skips nothing, and finds out about
-    /// the damage.
+    /// Ends the search at an unreadable record, because the unreadable records may contain the match. A consumer that
+    /// starts at this offset skips nothing, and finds out about the damage.
     fn unreadable_at(&self, offset: Offset) -> SearchStep {
         SearchStep::Done(match self.filter.wants_highest {
             true => Err(ErrorCode::RangeCorrupt),

@@ -25,7 +25,7 @@ pub struct Appender {
     failure: Option<Failure>,
 }
 
-/// Records that the log refused a batch, for example because its disk reserve is exhausted.
+/// A record of the log's refusal of a batch, for example because the disk reserve is exhausted.
 #[derive(Clone, Copy, Debug)]
 struct Failure {
     refusal: Refusal,
@@ -38,7 +38,7 @@ impl Appender {
         self.failure().or((journal.backlog() >= BACKLOG_MAX).then_some(OVERLOADED))
     }
 
-    /// The refusal of the last append, for as long as the backoff after it lasts.
+    /// Returns the refusal of the last append, until the backoff after that refusal has elapsed.
     pub fn failure(&self) -> Option<Refusal> {
         self.failure.map(|failure| failure.refusal)
     }
@@ -48,7 +48,7 @@ impl Appender {
         !self.has_failed() && !own_batch::must_wait(lane)
     }
 
-    /// Appends a batch. Returns its offset, or `None` if it has to wait, or the log has refused it.
+    /// Appends a batch. Returns its offset, or `None` if the batch has to wait or the log has refused it.
     pub fn append(
         &mut self,
         cx: &mut Cx<'_>,

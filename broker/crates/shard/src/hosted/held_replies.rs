@@ -23,7 +23,7 @@ pub struct HeldReplies<T> {
 #[derive(Debug)]
 pub struct HeldReply<T> {
     pub recipient: Recipient,
-    /// A refusal is held too, because it was based on state that may not be committed.
+    /// The reply or refusal. Even a refusal is held, because it was based on state that may not be committed.
     pub result: Result<T, Refusal>,
     /// End offset of the journal when the reply was created.
     journal_end: Offset,
@@ -35,7 +35,7 @@ pub struct HeldReply<T> {
 #[derive(Clone, Copy, Debug)]
 pub struct Recipient {
     pub caller: Caller,
-    /// The caller gets this refusal if its reply cannot be committed.
+    /// The refusal that the caller gets if its reply cannot be committed.
     pub if_uncommitted: &'static Refusal,
 }
 

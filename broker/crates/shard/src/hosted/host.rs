@@ -28,7 +28,7 @@ use crate::{Cx, LaneIndex};
 /// The part of a hosted state machine that its host calls. The default value is the state of an empty partition.
 pub trait StateMachine: Default {
     type Record: JournalRecord;
-    /// A successful reply while it is held.
+    /// The type of a successful reply while the host holds it.
     type Reply;
 
     /// The name of the state in log lines.
@@ -80,7 +80,7 @@ pub struct Host<M: StateMachine> {
     partition: PartitionId,
     leadership: Leadership,
     machine: M,
-    /// `None` once the partition is replayed.
+    /// The replay in progress. `None` once the partition is replayed.
     replay: Option<Replay>,
     journal: Journal<M::Record>,
     appender: Appender,
@@ -94,14 +94,14 @@ pub struct Host<M: StateMachine> {
 enum Snapshot {
     NotDue,
     Due,
-    /// Other records may be interleaved with the snapshot's records.
+    /// The snapshot is being written. Other records may be interleaved with the snapshot's records.
     Writing {
         start: Offset,
     },
     Committing(Range<Offset>),
 }
 
-/// Borrows what a request may change, once the replay is complete.
+/// Borrows the state that a request may change. Available once the replay is complete.
 pub struct Serving<'a, M: StateMachine> {
     pub machine: &'a mut M,
     pub journal: &'a mut Journal<M::Record>,
@@ -110,7 +110,7 @@ pub struct Serving<'a, M: StateMachine> {
 }
 
 impl<M: StateMachine> Host<M> {
-    /// `read_owner` must route the host's completed reads to [`Self::on_read`].
+    /// Creates a host. `read_owner` must route the host's completed reads to [`Self::on_read`].
     pub fn new(partition: PartitionId, leadership: Leadership, read_owner: ReadOwner) -> Self {
         Self {
             partition,
@@ -150,7 +150,7 @@ impl<M: StateMachine> Host<M> {
         self.replay.as_mut().is_some_and(|replay| replay.reader.take_damage(now))
     }
 
-    /// Returns `None` during the replay.
+    /// Borrows the state that a request may change. Returns `None` during the replay.
     pub fn serving(&mut self) -> Option<Serving<'_, M>> {
         let Self { machine, journal, appender, replies, replay, .. } = self;
         replay.is_none().then_some(Serving { machine, journal, appender, replies })
@@ -161,7 +161,7 @@ impl<M: StateMachine> Host<M> {
         if self.replay.is_some() {
             return;
         }
-        // Dropped replies and snapshots add to the journal, so the append comes after them.
+        // Dropped replies and snapshots add to the journal, so handle them before appending the journal.
         self.send_replies(cx, connections, lane);
         self.advance_snapshot(cx, lane);
         self.append_journal(cx, lane);
@@ -198,7 +198,7 @@ impl<M: StateMachine> Host<M> {
         {
             lane.log_mut().delete_before(self.partition, offsets.start);
             *M::snapshot_counter(cx.counters) += 1;
-            // Reset only now, so that the snapshot's own bytes do not make the next one due.
+            // Reset the byte count only now, so that the snapshot's own bytes do not make the next snapshot due.
             (self.snapshot, self.bytes_since_snapshot) = (Snapshot::NotDue, 0);
         }
         // Take a snapshot only when more bytes were written since the last one than the new snapshot will need. This
@@ -219,7 +219,8 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Appends one batch, if the lane is accepting batches. Its commit triggers the step that appends the next one.
+    /// Appends one batch, if the lane is accepting batches. The batch's commit triggers the step that appends the next
+    /// batch.
     fn append_journal(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
         self.appender.forget_old_failure(cx.now.monotonic);
         if self.journal.backlog() == 0 || !self.appender.is_ready(lane) {
@@ -304,12 +305,14 @@ impl<M: StateMachine> Host<M> {
             || self.snapshot != Snapshot::NotDue
     }
 
-    /// When the replay has to continue. Everything else is triggered by a commit, or can wait for a periodic run.
+    /// The time at which the replay has to continue. All other work is triggered by a commit, or can wait for a
+    /// periodic run.
     pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
         self.replay.as_ref()?.reader.next_deadline(now)
     }
 
-    /// Bytes replayed or appended since the last snapshot. Its growth measures the work of a step.
+    /// Bytes replayed or appended since the last snapshot. The increase in this number during a step measures that
+    /// step's work.
     pub fn processed_bytes(&self) -> usize {
         self.replay.as_ref().map_or(self.bytes_since_snapshot, Replay::applied_bytes)
     }

@@ -41,8 +41,8 @@ pub enum Reader {
 
 #[derive(Debug)]
 pub enum Found {
-    /// Whole entries, each with one item in `notes`. Any offsets at or after `from` that they skip were removed by
-    /// compaction.
+    /// Whole entries, each with one item in `notes`. Any offsets at or after `from` that the entries skip were removed
+    /// by compaction.
     Entries { from: Offset, bytes: Vec<u8>, notes: Vec<EntryNote> },
     /// The result of [`Reader::start_extent`]. It has no bytes if the read failed.
     Extent { from: Offset, extent: Extent },
@@ -50,7 +50,7 @@ pub enum Found {
     Lost(Range<Offset>),
 }
 
-/// What the log knew about a batch when it was read. The log may forget this afterwards.
+/// The information that the log had about a batch at the time of the read. The log may forget it afterwards.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryNote {
     pub is_aborted: bool,
@@ -189,7 +189,7 @@ impl Reader {
         is_damaged
     }
 
-    /// When the reader's owner has to run again.
+    /// The time at which the reader's owner has to run again.
     pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
         match *self {
             Self::Done(_) => Some(now),

@@ -12,7 +12,8 @@ use super::reader::{Found, Reader};
 use crate::Cx;
 use crate::lanes::lane::{Lane, ReadOwner};
 
-/// Reads from the log's cache complete immediately. This limit keeps a long replay from holding up the shard.
+/// Maximum number of reads in one step. Reads from the log's cache complete immediately, so without this limit a long
+/// replay would hold up the shard.
 const READS_PER_STEP: usize = 4;
 
 /// A replay in progress.

@@ -127,7 +127,7 @@ impl Coordinators {
         self.partitions.get(number as usize).copied()
     }
 
-    /// When the coordinators need their next step. `None` as long as the cluster has never had a transactional id.
+    /// The time at which the coordinators need their next step. `None` if the cluster has never had a transactional id.
     pub fn next_tick(&self) -> Option<Monotonic> {
         (!self.partitions.is_empty()).then_some(self.tick_at)
     }
@@ -204,7 +204,7 @@ impl Coordinators {
     }
 }
 
-/// Borrows what requests to a coordinator may change.
+/// Borrows the state that requests to a coordinator may change.
 pub(crate) struct CoordinatorsHandler<'a> {
     pub coordinators: &'a mut Coordinators,
     pub connections: &'a mut Connections,
@@ -231,7 +231,8 @@ impl CoordinatorsHandler<'_> {
         }
     }
 
-    /// The caller has confirmed the leadership. The list may show changes that are not committed yet.
+    /// Handles a request to list transactions. The caller has confirmed the leadership. The list may show changes that
+    /// are not committed yet.
     pub fn on_list(
         &mut self,
         cx: &mut Cx<'_>,
@@ -247,7 +248,7 @@ impl CoordinatorsHandler<'_> {
         self.connections.reply(cx, caller, result);
     }
 
-    /// Handles a message from a lane. If this shard cannot serve it, the message is dropped and the lane resends it.
+    /// Handles a message from a lane. If this shard cannot serve the message, it is dropped and the lane resends it.
     pub fn on_message(&mut self, cx: &mut Cx<'_>, producer: ProducerId, message: CommitMessage) {
         let partition = match message {
             CommitMessage::Confirm { .. } => self.load(cx, producer_home(producer)),
@@ -437,7 +438,7 @@ impl CoordinatorsHandler<'_> {
         if std::mem::replace(&mut coordinator_partition.seen_end, high_watermark) != high_watermark
             || is_tick
         {
-            // Timeouts and expiry wait while the log refuses appends.
+            // Transaction timeouts and id expiry are postponed while the log refuses appends.
             let is_writable = coordinator_partition
                 .host
                 .serving()

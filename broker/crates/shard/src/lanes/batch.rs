@@ -42,7 +42,8 @@ impl CheckedBatch {
         Ok(Self::of_view(partition, &batch))
     }
 
-    /// Checks the payload of a produce request. A query with an invalid header finds no batch.
+    /// Checks the payload of a produce request. A query with an invalid header is not an error, but matches no stored
+    /// batch.
     ///
     /// # Errors
     /// The first rule that the batch violates.
@@ -64,7 +65,7 @@ impl CheckedBatch {
     /// Reads the header of a payload that another shard has checked.
     ///
     /// # Errors
-    /// The header is invalid, which that shard would have found.
+    /// The header is invalid, which the other shard would already have detected.
     pub fn of_forwarded(
         is_query: bool,
         partition: PartitionId,
@@ -108,7 +109,7 @@ fn wrong_checksum(batch: &[u8]) -> Option<BatchError> {
 #[derive(Clone, Debug)]
 pub struct NewBatch {
     pub caller: Caller,
-    /// May be unknown for a batch without a producer id.
+    /// The account that sent the batch. It may be unknown for a batch without a producer id.
     pub sender: Account,
     pub produce: Produce,
     pub dialect: Dialect,

@@ -11,7 +11,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_log::Log;
 use corelog_protocol::ids::{Lsn, ShardId};
 
-/// About one millisecond of SSD writes. The last batch may exceed it.
+/// Size of the bulk window, which is about one millisecond of SSD writes. The last batch in a window may exceed it.
 const WINDOW_BYTES: u64 = 512 << 10;
 /// How long to expect another record from a quiet producer.
 const EXPECTED_FOR: Nanos = Nanos::from_secs(2);
@@ -68,7 +68,7 @@ impl QuietProducers {
     /// Returns whether the batch is subject to the window.
     #[inline]
     pub fn on_bulk_batch(&mut self, now: Monotonic, caller: Caller) -> bool {
-        // Every bulk producer looks quiet during its first batches.
+        // Stop treating this connection as a quiet producer. Every bulk producer looks quiet during its first batches.
         for quiet in self.0.iter_mut().filter(|quiet| quiet.origin == Origin::of(caller)) {
             quiet.expected_until = now;
         }
@@ -93,7 +93,7 @@ impl BulkWindow {
     }
 
     /// Called before a quiet batch is appended. Delays the next bulk window, so that the quiet batch does not share a
-    /// write group with its data.
+    /// write group with that window's data.
     #[inline]
     pub fn on_quiet_batch(&mut self, log: &Log) {
         // The log may have refused the last bulk batch, or may have been truncated.
@@ -106,7 +106,8 @@ impl BulkWindow {
         }
     }
 
-    /// The log can end before the window does if it refused the last batch or was truncated.
+    /// Whether the log is durable up to the end of the window. The log can end before the window does, if the log
+    /// refused the last batch or was truncated.
     fn is_flushed(&self, log: &Log) -> bool {
         log.durable_end() >= self.end.min(log.next_lsn())
     }

@@ -26,7 +26,7 @@ const MEASURE_EVERY: Nanos = Nanos::from_secs(1);
 pub(super) struct CacheLoan {
     /// Each lane's cache usage, by lane index. These copies save a step from visiting inactive lanes.
     caches: Vec<CacheUse>,
-    /// Sums over `caches`.
+    /// Totals over all entries of `caches`.
     cached_bytes: usize,
     list_bytes: usize,
     expire_at: Monotonic,
@@ -38,13 +38,14 @@ pub(super) struct CacheLoan {
 #[derive(Clone, Copy, Debug, Default)]
 struct CacheUse {
     cached_bytes: usize,
-    /// Heap bytes. With tiny batches, these can reach a third of the bytes in slots.
+    /// Heap bytes of the cache's lists. If the batches are tiny, the lists can reach a third of the size of the cached
+    /// data.
     list_bytes: usize,
     oldest_surplus: Option<Monotonic>,
 }
 
 impl CacheLoan {
-    /// Runs at the end of each step. It needs no timer: a shard without events needs no memory either.
+    /// Runs at the end of each step. No timer is needed, because a shard without events needs no additional memory.
     #[inline]
     pub fn on_step_end(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], active: &LaneSet) {
         self.caches.resize(lanes.len(), CacheUse::default());
@@ -95,7 +96,8 @@ impl CacheLoan {
         }
     }
 
-    /// An eviction creates no work for the lane, so the lane may stay inactive.
+    /// Evicts surplus write groups from one lane's cache. An eviction creates no work for the lane, so the lane may
+    /// stay inactive.
     fn evict(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane], at: usize, written_until: Monotonic) {
         lanes[at].log_mut().evict_cache_surplus(cx.memory, written_until);
         self.recount(lanes, at);
@@ -133,7 +135,8 @@ fn used_bytes_max(config: &ShardConfig) -> usize {
     (admitted / 2).min(admitted.saturating_sub(4 * config.frame_bytes_max))
 }
 
-/// Limit of all tail caches together. Without it, a burst of writes would touch gigabytes of a large budget.
+/// Size limit for all tail caches together. Without this limit, a burst of writes would touch gigabytes of a large
+/// budget.
 #[inline]
 fn cached_bytes_max(config: &ShardConfig) -> usize {
     used_bytes_max(config).min(config.working_bytes() / 8 * 3)

@@ -65,7 +65,7 @@ impl Lane {
             self.log.cancel_copy(&mut cx.io());
         }
         let has_ended = match self.log.copy_state() {
-            // The log was reopened.
+            // The copy was interrupted because the log was reopened.
             None | Some((CopyState::Cancelled, _)) => true,
             Some((CopyState::Complete | CopyState::Failed, _)) => !is_wanted,
             Some((CopyState::Copying | CopyState::NearlyDone, _)) => false,
@@ -109,8 +109,8 @@ impl Lane {
         })
     }
 
-    /// Called on each tick to let learners and a disk move copy more data. They get the log's new bytes on top of the
-    /// rate limit, so they catch up however fast the lane grows.
+    /// Called on each tick to let learners and a disk move copy more data. Their allowance is the rate limit plus the
+    /// bytes that the log has written since the last tick, so they catch up however fast the lane grows.
     pub fn allow_copies(&mut self, cx: &mut Cx<'_>, record: &LaneRecord) {
         let written = self.log.counters().bytes_data + self.log.counters().bytes_padding;
         let is_copied = record.target_replicas.is_some() || self.disk_move.is_some();

@@ -26,7 +26,7 @@ use super::batch::NewBatch;
 use crate::step::offload::TaskOwner;
 use crate::{Cx, LaneIndex, ShardConfig};
 
-/// Kafka counts these bytes in the size of a batch. Here they are part of the entry header.
+/// Size of the prefix that Kafka counts in the size of a batch. In Corelog, these bytes are part of the entry header.
 const KAFKA_PREFIX_BYTES: usize = 17;
 
 /// An inspection result is dropped after one to two of these intervals if its batch has not been retried, for example
@@ -80,20 +80,20 @@ const DELAY_BEYOND_RETENTION: Refusal = Refusal::new(
 pub struct BatchRules {
     /// Largest batch, without Kafka's prefix.
     bytes_max: u32,
-    /// The topic is compacted, so every record needs a key.
+    /// Whether the topic is compacted, in which case every record needs a key.
     requires_keys: bool,
-    /// The append time replaces the producer's timestamps.
+    /// Whether the append time replaces the producer's timestamps.
     stamps_append_time: bool,
-    /// Whether the topic has [`RecordLimits`]. They are rare, so they are not stored in each partition.
+    /// Whether the topic has [`RecordLimits`]. Few topics have them, so the limits are not stored in each partition.
     limits_records: bool,
-    /// A record's delay must be shorter than this.
+    /// The topic's retention time. A record's delay must be shorter than this.
     retention_ms: Option<NonZeroU64>,
 }
 
 impl BatchRules {
     pub fn of(topic: &Topic, config: &ShardConfig) -> Self {
         let without_prefix = |bytes: u32| (bytes as usize).saturating_sub(KAFKA_PREFIX_BYTES);
-        // A low default must not stop the audit log.
+        // Internal topics ignore the default size limit, because a low default must not stop the audit log.
         let default =
             config.log.default_message_bytes_max().filter(|_| !is_internal_name(&topic.name));
         let bytes_max = match (topic.configs.get(ConfigKey::MAX_MESSAGE_BYTES), default) {
@@ -154,8 +154,8 @@ fn check_timestamps(
     Ok(())
 }
 
-/// Largest batch that a shard accepts for any topic. It must fit into one frame to a follower or a consumer, and a
-/// queue holds records of up to an eighth of the memory.
+/// Largest batch that a shard accepts for any topic. The batch must fit into one frame to a follower or a consumer. It
+/// must also fit into a queue, which holds records of up to an eighth of the memory.
 pub(crate) fn storable_bytes_max(config: &ShardConfig) -> usize {
     (config.memory_bytes / 8).max(config.frame_bytes_max).min(BODY_BYTES_HARD)
 }
@@ -180,8 +180,8 @@ struct BatchKey {
 }
 
 struct Offloaded {
-    /// The result is `None` if there was no memory to copy the batch. The task then only held the batch's position in
-    /// the helper thread's queue.
+    /// The helper thread's result, which is `None` if there was no memory to copy the batch. In that case the task only
+    /// held the batch's position in the helper thread's queue.
     contents: Pending<Option<Result<Contents, PackFault>>>,
     /// Whether the result was already present at the last sweep.
     is_stale: bool,
@@ -196,7 +196,8 @@ struct Contents {
 
 /// The result of an inspection that did not refuse its batch.
 pub(crate) enum Inspected {
-    /// `corrected_max` is the records' maximum timestamp, if a Kafka client's header states a different one.
+    /// The batch is valid. `corrected_max` is the records' maximum timestamp, if a Kafka client's header states a
+    /// different one.
     Valid { corrected_max: Option<i64> },
     /// The topic requires keys, and these records from a Kafka client have none.
     KeysMissing(Vec<u32>),
@@ -278,12 +279,13 @@ impl Inspector {
             }
         }
 
-        // A native client's batch is never patched. That would change its checksum, which is how a retry is recognized.
+        // A native client's batch is never patched. Patching would change the checksum, by which a retry is recognized.
         let needs_patch = !is_native && summary.max_timestamp != header.max_timestamp;
         Ok(Inspected::Valid { corrected_max: needs_patch.then_some(summary.max_timestamp) })
     }
 
-    /// Returns `None` if the batch is too costly for this step and the helper thread has no result yet.
+    /// Unpacks a batch. Returns `None` if the batch is too costly for this step and the helper thread has no result
+    /// yet.
     fn open(
         &mut self,
         cx: &mut Cx<'_>,

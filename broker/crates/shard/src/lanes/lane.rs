@@ -58,7 +58,8 @@ pub enum ReadOwner {
     Queues(PartitionId),
 }
 
-/// The fields are visible only within this folder, whose files implement the lane's methods.
+/// A lane with a replica on this shard. Its fields are visible only within this folder, whose files implement the
+/// lane's methods.
 pub struct Lane {
     pub(super) id: LaneId,
     pub(super) log: Log,
@@ -231,7 +232,7 @@ impl Lane {
         );
     }
 
-    /// For tests: as if the log had failed before its recovery was complete.
+    /// Sets the state of a log that failed before its recovery was complete. Used only by tests.
     pub fn fail_recovery(&mut self) {
         (self.state, self.is_recovered) = (LaneState::Failed, false);
     }
@@ -390,7 +391,7 @@ impl Lane {
         }
     }
 
-    /// Where the time of a pending batch went, up to now.
+    /// Returns the time that a pending batch has spent in each stage so far.
     #[inline]
     pub fn stage_times(&self, pending: &PendingAck, now: Monotonic) -> StageTimes {
         self.times.stages(pending, self.is_replicated(), now)
@@ -409,7 +410,7 @@ impl Lane {
         self.state == LaneState::Stopped && is_vote_closed
     }
 
-    /// Why this lane's partitions cannot be read as leader, if there is a reason. A log that failed during recovery
+    /// Returns the reason, if any, why this replica cannot serve reads as leader. A log that failed during recovery
     /// knows its partitions but not their contents.
     pub fn read_error(&self) -> Option<ErrorCode> {
         match self.state {
@@ -529,7 +530,7 @@ impl Lane {
 
     /// Drops partitions of deleted topics that a recovered log still contains.
     pub fn drop_deleted_partitions(&mut self, view: &View) {
-        // Iterates over the log's partitions: the metadata may list far more deleted ones.
+        // Iterate over the log's partitions, because the metadata may list far more deleted partitions.
         let known = self.log.partitions().map(|(id, _)| id);
         let deleted: Vec<_> = known.filter(|id| view.state().is_deleted(*id)).collect();
         deleted.into_iter().for_each(|id| self.log.delete_partition(id));

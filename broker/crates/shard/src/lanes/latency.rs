@@ -10,7 +10,7 @@ pub const WINDOW: Nanos = Nanos::from_secs(60);
 
 const LINEAR_BITS: u32 = 3;
 const LINEAR: u64 = 1 << LINEAR_BITS;
-/// 2^27 µs is 134 s.
+/// Number of powers of two that the buckets cover. 2^27 µs is 134 s.
 const POWERS: usize = 27;
 const BUCKETS: usize = (POWERS - LINEAR_BITS as usize + 1) << LINEAR_BITS;
 

@@ -24,8 +24,8 @@ impl Leaderless {
         }
     }
 
-    /// Returns the time spent without a leader, only once. Returns 0 if the first batch arrived so late that it cannot
-    /// have waited.
+    /// Returns the time spent without a leader, but only on the first call. Returns 0 if the first batch arrived so
+    /// late that it cannot have waited for the election.
     #[inline]
     pub fn take(&mut self, appended_at: Monotonic) -> Nanos {
         let Self::Ended { at, length } = *self else { return Nanos(0) };

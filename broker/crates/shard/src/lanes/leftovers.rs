@@ -31,11 +31,11 @@ pub(crate) struct LaneFolder {
     pub directory: DirectoryId,
 }
 
-/// What to do with the files in a [`LaneFolder`].
+/// The action to take for the files in a [`LaneFolder`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Disposal {
     Keep,
-    /// The replica may come back soon.
+    /// Delete the files after the grace period, because the replica may come back soon.
     DeleteAfterGrace,
     DeleteNow,
 }
@@ -55,7 +55,7 @@ pub(crate) struct Leftovers {
     folders: BTreeMap<LaneFolder, Option<Monotonic>>,
     /// Directories below this number have been searched.
     searched: u16,
-    /// After a failed deletion, the next one starts no earlier than this.
+    /// Earliest time for the next deletion after a deletion has failed.
     retry_at: Monotonic,
     job: Job,
 }
@@ -156,7 +156,7 @@ impl Leftovers {
             .iter()
             .filter_map(|file| file.name.strip_suffix(".manifest")?.parse().ok())
             .map(LaneId);
-        // Without a lane's metadata record, its shard is unknown. So every shard keeps track of such a lane.
+        // If a lane has no metadata record, its shard is unknown, so every shard keeps track of that lane.
         let may_be_own = |lane| {
             cx.view
                 .lane(lane)

@@ -46,13 +46,13 @@ use crate::{Cx, LaneIndex, ShardConfig};
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
     quiet_producers: QuietProducers,
-    /// A lane's position is also the owner number in [`OpId`](corelog_base::io::disk::OpId)s, so lanes are never
-    /// removed. On shard 0, the first lane is the metadata lane.
+    /// The lanes. A lane's position in this list is also the owner number in [`OpId`](corelog_base::io::disk::OpId)s,
+    /// so lanes are never removed. On shard 0, the first lane is the metadata lane.
     list: Vec<Lane>,
     active: LaneSet,
     /// Position in `list` for each lane id, or `None` if the lane has no replica here.
     indexes: Vec<Option<LaneIndex>>,
-    /// Nothing is written to these data directories any more.
+    /// The data directories that have failed. Nothing is written to them any more.
     failed_directories: Vec<DirectoryId>,
     /// Time from submitting a write group's write to its completion, and from there to the completion of its fsync.
     write_group_writes: RecentLatency,
@@ -101,7 +101,7 @@ impl Lanes {
         self.active.iter().map(|lane| &self[lane])
     }
 
-    /// Iterates over the same lanes, for a caller that modifies them.
+    /// Iterates over the same lanes as `active`, for a caller that modifies them.
     #[inline]
     pub fn next_active(&self, cursor: &mut LaneCursor) -> Option<LaneIndex> {
         self.active.next(cursor)
@@ -242,7 +242,8 @@ impl Lanes {
         self.write_group_flushes.record(now, flush);
     }
 
-    /// Visits the write group latencies over the last one to two minutes. They are 0 if there was no write group.
+    /// Visits the write group latencies over the last one to two minutes. The latencies are 0 if there was no write
+    /// group.
     pub fn each_write_group_time(&self, now: Monotonic, mut visit: impl FnMut(&str, u64)) {
         visit("commit_write_p50_us", self.write_group_writes.percentile_us(now, 500));
         visit("commit_write_p99_us", self.write_group_writes.percentile_us(now, 990));

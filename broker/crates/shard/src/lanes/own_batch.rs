@@ -65,8 +65,8 @@ pub(crate) fn append(
     on_result(lane, contents, batch.len(), result)
 }
 
-/// Appends a transaction entry or marker by calling `append`. These count as state. Returns `Ok(None)` if it has to
-/// wait.
+/// Appends a transaction entry or marker by calling `append`. These entries count as state, so they may use the disk
+/// reserve. Returns `Ok(None)` if the entry has to wait.
 pub(crate) fn append_for_transaction(
     lane: &mut Lane,
     append: impl FnOnce(&mut Log) -> Result<Appended, AppendError>,

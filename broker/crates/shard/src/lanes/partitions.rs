@@ -18,7 +18,7 @@ use crate::LaneIndex;
 const PAGE: usize = 256;
 const NONE: u32 = u32::MAX;
 
-/// Shorter waiter lists are not searched for invalid entries.
+/// Minimum length at which a waiter list is searched for invalid entries.
 const WAITERS_MIN: usize = 16;
 
 /// An entry in a partition's waiter list. Valid only while the fetch is in the long poll with this number.
@@ -34,9 +34,9 @@ pub struct Partition {
     id: PartitionId,
     /// Traffic since the last observation.
     traffic: Traffic,
-    /// Index of its lane on this shard.
+    /// Index of the partition's lane on this shard.
     lane: LaneIndex,
-    /// Index of the partition in the log's own table, as of the last access. Only a hint.
+    /// Index of the partition in the log's own table, as of the last access. The index is only a hint.
     log_index: u32,
     rules: BatchRules,
     /// Long polls waiting for new records. May contain invalid entries, because a fetch does not search all lists when
@@ -44,7 +44,7 @@ pub struct Partition {
     waiters: Vec<Waiter>,
     /// Length of `waiters` at which invalid entries are removed.
     compact_at: usize,
-    /// The partition has watches, and is not listed as touched yet.
+    /// Whether the partition has watches and is not listed as touched yet.
     is_watched: bool,
 }
 

@@ -12,7 +12,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};
 #[derive(Clone, Copy, Debug)]
 pub struct PendingAck {
     pub lsn: Lsn,
-    /// `None` if the producer was acknowledged already, or wants no acknowledgment.
+    /// The producer that is waiting. `None` if the producer was acknowledged already, or wants no acknowledgment.
     pub caller: Option<Caller>,
     pub base_offset: Offset,
     pub epoch: Epoch,
@@ -26,7 +26,8 @@ pub struct PendingAck {
     pub queue_ns: u32,
     pub want_stages: bool,
     pub appended_at: Monotonic,
-    /// `Monotonic::NEVER` if there is no deadline, or if the producer has already been notified that it passed.
+    /// The producer's deadline. `Monotonic::NEVER` if there is no deadline, or if the producer has already been told
+    /// that the deadline passed.
     pub deadline: Monotonic,
 }
 
@@ -41,11 +42,12 @@ impl PendingAck {
 
 #[derive(Debug)]
 pub struct PendingAcks {
-    /// In LSN order.
+    /// The pending batches, in LSN order.
     batches: VecDeque<PendingAck>,
     /// Lower bound of all deadlines in `batches`.
     deadline_min: Monotonic,
-    /// For each of these two levels, the end LSN of the entries that were acknowledged before being committed.
+    /// The end LSNs of the entries that were acknowledged before being committed, at the levels `leader_durable` and
+    /// `quorum_memory`.
     leader_durable_end: Lsn,
     quorum_memory_end: Lsn,
 }
@@ -72,18 +74,19 @@ impl PendingAcks {
         self.batches.is_empty()
     }
 
-    /// No deadline is earlier than this.
+    /// Returns a lower bound on the deadlines of all pending batches.
     #[inline]
     pub fn deadline_min(&self) -> Monotonic {
         self.deadline_min
     }
 
-    /// `open_write_group` is the first LSN of the log's open write group, if it has one.
+    /// Adds a pending batch. `open_write_group` is the first LSN of the log's open write group, if there is one.
     #[inline(always)]
     pub(super) fn push(&mut self, pending: PendingAck, open_write_group: Option<Lsn>) {
         if let Some(last) = self.batches.back_mut() {
             assert!(pending.lsn >= last.lsn);
-            // Entries without a caller only wake the partition's consumers, so one per write group is enough.
+            // Entries without a caller only wake the partition's consumers, so merge them into one entry per write
+            // group.
             if last.caller.is_none()
                 && pending.caller.is_none()
                 && last.partition == pending.partition

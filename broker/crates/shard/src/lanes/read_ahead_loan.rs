@@ -68,7 +68,7 @@ impl ReadAheadLoan {
         }
     }
 
-    /// Runs at the end of each step. It needs no timer: a shard without events needs no memory either.
+    /// Runs at the end of each step. No timer is needed, because a shard without events needs no additional memory.
     #[inline]
     pub fn on_step_end(&mut self, cx: &mut Cx<'_>, lanes: &mut [Lane]) {
         if cx.used_bytes() > cx.config.memory_bytes / 4 {
@@ -130,7 +130,8 @@ fn unread_bytes(lanes: &[Lane]) -> usize {
     lanes.iter().map(|lane| lane.log().unread_bytes()).sum()
 }
 
-/// Limit on all read-ahead from disk: 64 MiB out of 256 MiB. Half of that is about one response to a Kafka client.
+/// Limit on all read-ahead from disk: 64 MiB out of 256 MiB. Half of this limit is about the size of one response to a
+/// Kafka client.
 fn ahead_bytes_max(config: &ShardConfig) -> usize {
     (config.memory_bytes / 4).min(config.working_bytes() / 2)
 }

@@ -11,11 +11,11 @@ use crate::lanes::leaderless::Leaderless;
 
 #[derive(Debug, Default)]
 pub struct StageClock {
-    /// When entries were ready to be written.
+    /// The times at which entries were ready to be written.
     pub turns: Milestones<Monotonic>,
-    /// When their write and their fsync completed.
+    /// The times at which the write and the fsync of entries completed.
     pub flushes: Milestones<(Monotonic, Monotonic)>,
-    /// When they had been sent to enough followers for a quorum.
+    /// The times at which entries had been sent to enough followers for a quorum.
     pub replications: Milestones<Monotonic>,
     pub leaderless: Leaderless,
 }

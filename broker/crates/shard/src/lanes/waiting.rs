@@ -14,7 +14,7 @@ use crate::step::loan::Loan;
 pub struct WaitingBatches {
     /// One queue for each variant of [`Awaited`].
     queues: [FairQueue<Source>; 2],
-    /// Each backlog is in one of the queues, unless it waits for an inspection.
+    /// The backlogs of forwarded batches. Each backlog is in one of the queues, unless it is waiting for an inspection.
     forwarded: BTreeMap<(PartitionId, Account), Backlog>,
 }
 
@@ -70,8 +70,8 @@ impl WaitingBatches {
         self.queues[awaited as usize].spend(account, work);
     }
 
-    /// Called when a source was served without making progress. If it has queued up again, it stays first within its
-    /// account.
+    /// Called when a source was served without making progress. If the source has queued up again, it keeps the first
+    /// position within its account.
     pub fn keep_first(&mut self, awaited: Awaited, account: &Account, source: Source) {
         self.queues[awaited as usize].promote_last_if(account, |last| *last == source);
     }
@@ -117,7 +117,7 @@ impl WaitingBatches {
             .push_back((batch, loan));
     }
 
-    /// Returns `None` if all batches in the backlog have expired.
+    /// Returns the oldest batch of a backlog, or `None` if all batches in the backlog have expired.
     pub fn oldest_forwarded(&self, account: &Account, partition: PartitionId) -> Option<NewBatch> {
         self.forwarded
             .get(&(partition, account.clone()))?
@@ -139,7 +139,7 @@ impl WaitingBatches {
         }
     }
 
-    /// Ends a backlog's turn. It gets no further turn until [`Self::on_inspected`] is called.
+    /// Ends a backlog's turn. The backlog gets no further turn until [`Self::on_inspected`] is called.
     pub fn await_inspection(&mut self, account: &Account, partition: PartitionId) {
         if let Some(backlog) = self.forwarded.get_mut(&(partition, account.clone())) {
             backlog.awaits_inspection = true;

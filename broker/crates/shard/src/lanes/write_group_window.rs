@@ -15,7 +15,8 @@ use corelog_base::io::time::{Monotonic, Nanos};
 
 use crate::LaneIndex;
 
-/// Two write groups keep a disk busy while the shard handles a completion. Both count as uncontended.
+/// Minimum size of the window. Two write groups keep a disk busy while the shard handles a completion, and both count
+/// as uncontended.
 const SIZE_MIN: usize = 2;
 /// A write group is considered to have queued if it takes this many times as long as an uncontended one.
 const QUEUED_FACTOR: u64 = 2;
@@ -28,7 +29,7 @@ const AGE_MAX: Nanos = Nanos::from_millis(100);
 pub struct WriteGroupWindow {
     /// Limit on write groups in flight. `usize::MAX` until a write group has queued, and again after a stall.
     size: usize,
-    /// Oldest first.
+    /// The write groups in flight, oldest first.
     in_flight: VecDeque<Flight>,
     waiting: VecDeque<LaneIndex>,
     /// Moving average of the time from the start of an uncontended write group until it is durable.
@@ -94,7 +95,7 @@ impl WriteGroupWindow {
             self.size = self.size.saturating_add(1);
         } else if flight.others_in_flight >= SIZE_MIN {
             // This write group had to queue at the disk. Shrink the window by at least one, and to no more than the
-            // number of write groups that were ahead of it.
+            // number of write groups that were ahead of this one.
             self.size = (self.size - 1).min(flight.others_in_flight).max(SIZE_MIN);
         }
     }

@@ -14,14 +14,15 @@ use corelog_protocol::message::HealthReply;
 
 use crate::Cx;
 
-/// The evaluation runs every second, unless a shard does not respond.
+/// Maximum age of a health result that is still served. The evaluation runs every second, unless a shard does not
+/// respond.
 const REPLY_AGE_MAX: Nanos = Nanos::from_secs(5);
 const OUTDATED: Refusal = Refusal {
     message: "the health is unknown: a shard of this broker is not responding",
     ..RECOVERING
 };
 
-/// A broker sends a report every second. After this long without one, it is considered paused or cut off.
+/// A broker that has sent no report for this long is considered paused or cut off. Brokers send a report every second.
 const SILENCE_MAX: Nanos = Nanos::from_secs(3);
 
 #[derive(Debug, Default)]
@@ -32,7 +33,7 @@ pub(crate) struct HealthExchange {
     inbox: BTreeMap<BrokerId, (Wall, Vec<u8>)>,
     /// When the newest report arrived from each other broker that has sent one.
     reported_at: BTreeMap<BrokerId, Monotonic>,
-    /// When [`Self::silence_of`] was first called for a broker that has sent no report.
+    /// The time at which [`Self::silence_of`] was first called for a broker that has sent no report.
     first_missed_at: Option<Monotonic>,
     out_of_sync: Arc<OutOfSync>,
 }

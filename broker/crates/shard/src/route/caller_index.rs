@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use corelog_api::{Caller, Callers};
 use corelog_base::io::jobs::JobId;
 
-/// A client may use one correlation id twice, so a caller can have several jobs.
+/// Maps callers to their jobs. A client may use one correlation id twice, so a caller can have several jobs.
 #[derive(Debug, Default)]
 pub(crate) struct CallerIndex(BTreeSet<(Caller, JobId)>);
 

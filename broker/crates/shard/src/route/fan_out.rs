@@ -42,13 +42,13 @@ struct FanOut {
 
 /// One shard's part of a request. The caller of this module runs or forwards it.
 pub(crate) struct Part {
-    /// An error for partitions that the client may not use.
+    /// The shard that runs the part, or an error if the client may not use the part's partitions.
     pub shard: Result<ShardId, Refusal>,
     pub caller: Caller,
     pub request: Request,
 }
 
-/// What the caller has to do after a part's result is merged.
+/// The action that the caller has to take after a part's result is merged.
 pub(crate) enum Merged {
     Nothing,
     /// The fetch has something to report. These parts must reply now.
@@ -66,7 +66,7 @@ impl FanOuts {
         self.jobs.is_empty()
     }
 
-    /// `check` says whether the client may use a partition.
+    /// Splits a fetch into one part per shard. `check` says whether the client may use a partition.
     pub fn split_fetch(
         &mut self,
         cx: &Cx<'_>,
@@ -112,7 +112,7 @@ impl FanOuts {
         })
     }
 
-    /// Returns the same request for every shard, this one first.
+    /// Returns the same request for every shard, starting with this shard.
     ///
     /// # Errors
     /// The budget has no capacity for the replies.
@@ -182,7 +182,7 @@ impl FanOuts {
         Merged::FinishParts(fan_out.open_callers(id))
     }
 
-    /// The callers of the parts that these callers are waiting for.
+    /// Returns the callers that identify the open parts of these callers' requests.
     pub fn open_parts(&self, callers: Callers) -> Vec<Caller> {
         let ids = self.by_caller.jobs_of(callers).into_iter();
         ids.filter_map(|id| Some(self.jobs.get(id)?.open_callers(id))).flatten().collect()

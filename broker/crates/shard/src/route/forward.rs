@@ -78,7 +78,8 @@ impl Forwards {
         let request = &*allowed;
         assert!(shard != cx.config.shard, "a shard asks itself nothing");
         let held_bytes = held_bytes(request);
-        // These kinds may be large. The other kinds are small, or had their memory checked when they were admitted.
+        // These kinds of request may be large. The other kinds are small, or had their memory checked when they were
+        // admitted.
         let needs_room = matches!(
             request,
             Request::Produce(_)
@@ -137,7 +138,7 @@ impl Forwards {
         cx.send_to_shard(shard, ShardMessage::Request { token, request: allowed, read_payer });
     }
 
-    /// Tells the shards that are reading for a connection to stop. They still reply to the requests.
+    /// Tells the shards that are reading for a connection to stop. Those shards still reply to the requests.
     pub fn cancel_reads(&self, cx: &mut Cx<'_>, conn: Conn) {
         for &shard in self.interested_shards.get(&conn).into_iter().flatten() {
             cx.send_to_shard(shard, ShardMessage::CancelReads { conn });
@@ -205,10 +206,10 @@ fn token_of(caller: Caller, job: JobId) -> Token {
     Token { conn: caller.conn().expect("only requests of clients are forwarded"), job }
 }
 
-/// Returns what a client gets in place of a reply that does not fit into the budget.
+/// Returns the result that a client gets in place of a reply that does not fit into the budget.
 fn without_contents(reply: Reply, is_read_only: bool) -> Result<Reply, Refusal> {
     let Reply::Fetched { mut partitions, .. } = reply else {
-        // Records that a queue has leased are delivered again when their lease ends.
+        // If the dropped reply had leased queue records, they are delivered again when their lease ends.
         return Err(if is_read_only { OVERLOADED } else { REPLY_DROPPED });
     };
     for fetched in partitions.iter_mut().filter(|fetched| fetched.bytes > 0) {

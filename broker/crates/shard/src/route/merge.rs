@@ -12,9 +12,10 @@ use crate::Cx;
 #[derive(Debug)]
 pub(super) enum Merge {
     Fetch(FetchMerge),
-    /// In query order. Each answer is an error until its part replaces it.
+    /// The answers, in query order. Each answer starts as an error, and is replaced when the result of its part
+    /// arrives.
     Offsets(Vec<OffsetsAnswer>),
-    /// The sum of the shards' reports. `None` until the first report arrives, which is this shard's.
+    /// The sum of the shards' reports. `None` until the first report, which is this shard's own, arrives.
     Report(Report, Option<Result<Reply, Refusal>>),
 }
 

@@ -6,7 +6,7 @@ use corelog_protocol::ids::{PartitionId, ShardId};
 
 use crate::Cx;
 
-/// The other shard of this broker that leads a partition which is not served here.
+/// Returns the shard of this broker that leads a partition which this shard does not serve.
 ///
 /// # Errors
 /// Another broker leads the partition, or no shard can serve it.

@@ -10,7 +10,7 @@ use crate::admin::{access, bucket, live_view, topics};
 use crate::hosted::queues::dead_letters::check_group_configs;
 use crate::wire::list_clients;
 
-/// What happens to an admin request after its handler, unless it is refused.
+/// The next step for an admin request that its handler has not refused.
 enum Next {
     Reply(Reply),
     /// The controller makes this change, and then replies.
@@ -134,7 +134,7 @@ impl ShardState {
                 AdminAnswer::BucketStatus(status).into()
             }
 
-            // This shard's part of a report.
+            // Return this shard's part of the report.
             AdminCall::Status(status) => {
                 AdminAnswer::Status(self.counters().status(cx, &status.prefix)).into()
             }

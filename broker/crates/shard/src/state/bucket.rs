@@ -25,7 +25,8 @@ use crate::step::work::cost;
 const PACK_BYTES_MAX: usize = 16 << 20;
 /// Number of retention intervals between searches for expired records in the bucket. Each search costs bucket requests.
 const HOUSEKEEPING_TICKS: u64 = 60;
-/// A larger read waits for a time slice, in which it is split among its readers and checksummed.
+/// Largest bucket read whose result is handled immediately. A larger read waits for a time slice, in which it is split
+/// among its readers and checksummed.
 const PROMPT_READ_BYTES_MAX: usize = 64 << 10;
 
 /// The results of large reads, oldest first. Their requests still count as in flight, which bounds this queue.
@@ -144,7 +145,7 @@ impl ShardState {
         while let Some(controller) = &mut self.controller {
             let requests = controller.run_keeper(cx, self.lifecycle.is_stopping());
             for command in &requests.commands {
-                // If this fails, the keeper proposes it again.
+                // If the proposal fails, the keeper proposes the command again.
                 _ = self.propose(cx, Proposer::Unattended, command);
             }
             if requests.messages.is_empty() {

@@ -1,7 +1,8 @@
 //! Ensures that final replies are based only on up-to-date state.
 //!
-//! A broker that was paused or cut off cannot tell that it is out of date. A write detects this, because it needs a
-//! quorum. A request that may be answered without a write therefore waits here, between `dispatch` and its handler:
+//! A broker that was paused or cut off cannot tell that it is out of date. A write would reveal that, because a write
+//! needs a quorum. A request that may be answered without a write therefore waits here, between `dispatch` and its
+//! handler:
 //!
 //! | request | waits until a quorum has confirmed |
 //! | --- | --- |
@@ -232,8 +233,8 @@ impl ShardState {
 }
 
 /// Whether this request comes from an active member. Such requests skip the confirmation, because they must stay in
-/// order. That is safe because a member never returns to the leader of an older epoch: if it is still talking to this
-/// coordinator, no later coordinator has newer state for it.
+/// order. That is safe because a member never returns to the leader of an older epoch: if the member is still talking
+/// to this coordinator, no later coordinator has newer state for that member.
 fn is_of_member(request: &GroupRequest) -> bool {
     match request {
         GroupRequest::Heartbeat(_) => true,

@@ -56,7 +56,7 @@ impl ShardState {
             None => cx.counters.peer_frames_dropped += 1,
             Some(Received::Done) => {}
             Some(Received::GroupInput) => self.process_group_work(cx),
-            // If this fails, the leader of the lane reports again.
+            // If the proposal fails, the lane's leader sends its report again.
             Some(Received::Propose(command)) => {
                 _ = self.propose(cx, Proposer::Unattended, &command)
             }
@@ -75,7 +75,8 @@ impl ShardState {
         if !handler.append_records(cx) {
             return handler.refuse_queued_changes(cx);
         }
-        // Nothing else can be decided until the first lanes exist and, if there is a cluster key, the first admin.
+        // Nothing else can be decided until the first lanes exist. If there is a cluster key, the first admin must
+        // exist too.
         match handler.propose_first_commands(cx) {
             Some(Ok(())) => return self.process_group_work(cx),
             Some(Err(_)) => return,
@@ -204,7 +205,7 @@ impl ShardState {
             return cx.send_to_shard(ShardId(0), ShardMessage::LaneReport(report));
         };
         if let Some(command) = handler.on_own_lane_report(cx, report) {
-            // If this fails, the leader of the lane reports again.
+            // If the proposal fails, the lane's leader sends its report again.
             _ = self.propose(cx, Proposer::Unattended, &command);
         }
     }
@@ -220,7 +221,8 @@ impl ShardState {
             }
             commands.next();
         }
-        // To keep the commands in order, propose none after the first refusal. They will become due again.
+        // To keep the commands in order, propose no more after the first refusal. The remaining commands will become
+        // due again.
         if let Some(controller) = &mut self.controller {
             commands.for_each(|command| controller.on_lane_command_dropped(&command));
         }
@@ -233,7 +235,7 @@ impl ShardState {
         }
         let command = self.controller.as_mut().and_then(Controller::next_balancing_transfer);
         let Some(command) = command else { return };
-        // If this fails, the next check proposes it again.
+        // If the proposal fails, the next check proposes the command again.
         if self.propose(cx, Proposer::Unattended, &command).is_ok() {
             cx.counters.leaders_balanced += 1;
             tracing::info!(?command, "transferring a lane to balance load");
@@ -270,7 +272,7 @@ impl ShardState {
             return;
         }
         for command in controller.due_healing_commands(cx) {
-            // If this fails, a later check proposes it again.
+            // If the proposal fails, a later check proposes the command again.
             if self.propose(cx, Proposer::Unattended, &command).is_ok() {
                 cx.counters.healing_steps += 1;
             }
@@ -312,7 +314,7 @@ impl ShardState {
     }
 
     /// Called when this broker has been removed from the cluster, according to its own state or to other brokers. Also
-    /// called when it gives up because it is a second process with the id of a running broker.
+    /// called when this process gives up because it is a second process with the id of a running broker.
     pub(super) fn leave_cluster(&mut self, cx: &mut Cx<'_>) {
         if !self.controller().is_some_and(|mut handler| handler.leave_cluster(cx)) {
             return;

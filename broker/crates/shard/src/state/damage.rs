@@ -1,4 +1,5 @@
-//! The shard's reaction to unreadable entries: it logs them, and lets the replica step down or truncate if no repair works.
+//! The shard's reaction to unreadable entries. The shard logs them, and lets the replica step down or truncate its log
+//! if they cannot be repaired.
 
 use corelog_protocol::ids::Lsn;
 
@@ -85,7 +86,8 @@ impl ShardState {
         self.with_replica(cx, lane, |replica, log, now| {
             steps_down = log.is_damaged() && replica.has_complete_follower();
             if steps_down {
-                // No follower could take over when the damage was first found. One can now, so report the damage again.
+                // No follower could take over when the damage was first found. A follower can take over now, so report
+                // the damage again.
                 replica.on_damaged(log, now);
             }
         });

@@ -37,7 +37,8 @@ impl ShardState {
                 }
             }
             (_, DenyReason::Missing(denial)) => return self.connections.deny(cx, caller, denial),
-            // As in `route`: workers look up the metadata again after `NotLeader`, whatever the reason was.
+            // Workers look up the metadata again after `NotLeader`, whatever the reason was. `route` uses this error in
+            // the same way.
             (Request::Queue(_), _) => NOT_LEADER,
             _ => refusal_of(cx, &reason),
         };
@@ -46,7 +47,7 @@ impl ShardState {
 }
 
 /// Converts a deny reason into a refusal. An unknown topic or partition id gets the same error as in a cluster without
-/// a key.
+/// a cluster key.
 pub(super) fn refusal_of(cx: &Cx<'_>, objection: &DenyReason) -> Refusal {
     match objection {
         DenyReason::Missing(denial) => denial.refusal(),

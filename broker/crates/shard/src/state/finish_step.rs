@@ -170,7 +170,8 @@ impl ShardState {
             }
             LogEvent::Rolled { first_lsn } => match &mut self.controller {
                 Some(controller) if is_metadata => controller.on_segment_rolled(),
-                // The shard rebuilds no state from the entries of data lanes, so no log has to retain entries for that.
+                // The shard rebuilds no state from the entries of a data lane, so the log does not have to retain older
+                // entries for a replay.
                 _ => {
                     self.lanes[lane].log_mut().set_needed_from(first_lsn);
                     // A follower may have copied batches of a topic that has since been deleted.
@@ -281,7 +282,8 @@ impl ShardState {
         }
     }
 
-    /// Starts repairing the replica. If it is the leader and another replica has the entries intact, it steps down.
+    /// Starts repairing the replica. If this replica is the leader and another replica has the entries intact, this
+    /// replica steps down.
     fn on_damaged_read(&mut self, cx: &mut Cx<'_>, damaged: DamagedRead) {
         let is_led_elsewhere = match damaged.role {
             ReadRole::Leader => self.steps_down_for_damage(cx, damaged.lane),
@@ -305,8 +307,8 @@ impl ShardState {
         self.on_replica_failed(cx, lane);
         if self.lanes[lane].id() == LaneId::METADATA {
             if failure == LogFailure::LostFile {
-                // Continue with the metadata that was recovered, so that the operator can still read the topics in it
-                // and rescue their records.
+                // Continue with the metadata that was recovered, so that the operator can still read the topics that it
+                // lists and rescue their records.
                 let report = RecoveryReport { entries_corrupt: 1, ..RecoveryReport::default() };
                 self.on_metadata_recovered(cx, &report);
             }

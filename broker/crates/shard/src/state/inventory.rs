@@ -35,7 +35,7 @@ pub(super) struct PartialInventory {
     queue_faults: Vec<Fault>,
 }
 
-/// Where the next slice starts.
+/// The position at which the next slice starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Partitions { lane: LaneIndex, position: usize },
@@ -99,7 +99,8 @@ impl ShardState {
         false
     }
 
-    /// Like the next two methods, advances the stage and returns the number of items visited.
+    /// Collects partitions for the inventory. Like `collect_groups` and `collect_queues`, it advances the stage and
+    /// returns the number of items visited.
     fn collect_partitions(&mut self, index: LaneIndex, position: usize, room: usize) -> usize {
         let partial = &mut self.inventory;
         if index >= self.lanes.next_index() {

@@ -61,7 +61,7 @@ impl ShardState {
         }
     }
 
-    /// One copy of the inlined `dispatch` for both callers above.
+    /// Wraps the inlined `dispatch`, so that all Kafka callers share one copy of its code.
     #[inline(never)]
     fn dispatch_kafka(&mut self, cx: &mut Cx<'_>, caller: Caller, request: Request) -> Flow {
         self.dispatch(cx, caller, request)

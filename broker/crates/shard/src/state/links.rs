@@ -53,7 +53,8 @@ impl ShardState {
         brokers: &[(BrokerId, SocketAddr)],
     ) {
         if let Some((_, own)) = brokers.iter().find(|(id, _)| *id == cx.config.broker) {
-            // The controller registers the changed record, and clients find it in the metadata.
+            // The controller then registers the changed broker record, and clients find the new address in the
+            // metadata.
             cx.config.advertise = *own;
         }
         for &(id, resolved) in brokers {
@@ -67,7 +68,8 @@ impl ShardState {
     }
 
     /// Called when no process is listening at a broker's address. If all connections to that broker have also just
-    /// closed, its process has exited, so it can be replaced immediately without waiting for a timeout.
+    /// closed, the broker's process has exited, so the broker can be replaced immediately without waiting for a
+    /// timeout.
     pub(super) fn on_dial_refused(&mut self, cx: &mut Cx<'_>, dial: DialId) {
         let lost = self.links.lost_destination(dial);
         self.links.note_dial_result(dial, true);
@@ -179,8 +181,8 @@ impl ShardState {
         self.on_former_process_ended(cx, broker);
     }
 
-    /// Called for a new process of a broker. If it is blocked because the registered process still has a link, sends a
-    /// frame over that link. If the registered process is dead, the send makes the link close.
+    /// Called for a new process of a broker. The new process is blocked while the registered process still has a link,
+    /// so this sends a frame over that link. If the registered process is dead, the send makes the link close.
     fn probe_registered_process(&mut self, cx: &mut Cx<'_>, new: &PeerIdentity) {
         if new.cluster == cx.config.cluster
             && self.links.would_displace(cx, (new.broker, ShardId(0)), new.life)
@@ -213,7 +215,8 @@ impl ShardState {
         }
     }
 
-    /// Shards other than 0 only have links to brokers in the view.
+    /// Returns another broker's relation to this broker. On shards other than 0 the other broker is always known,
+    /// because those shards only have links to brokers in the view.
     fn relation_to(&self, broker: BrokerId) -> PeerRelation {
         self.controller
             .as_ref()
@@ -222,14 +225,14 @@ impl ShardState {
 
     /// Called when the dialed broker has rejected this one.
     fn on_hello_refused(&mut self, cx: &mut Cx<'_>, dialed: PeerShard, error: &ErrorReply) {
-        // Act only on a rejection on the link between the two brokers' shard 0. The other shards do not know whether a
+        // Act only if the rejected link is between shard 0 of both brokers. The other shards do not know whether a
         // removed broker still has to vote.
         let Some(controller) = self.controller.as_ref().filter(|_| dialed.1 == ShardId(0)) else {
             return;
         };
 
-        // This broker's directories are empty, and the cluster may know its id with different ones. In that case, ask
-        // to replace them, and let the reply to that claim decide what happens next.
+        // This broker's directories are empty, and the cluster may know its id with different directories. In that
+        // case, ask to replace those directories, and let the reply to that claim decide what happens next.
         let is_empty = controller.is_at_first_start();
         if is_empty && self.links.plan_claim(cx, error) {
             return;

@@ -101,7 +101,7 @@ pub(crate) struct ShardState {
     unconfirmed: Unconfirmed,
     space: DiskSpace,
     health: HealthExchange,
-    /// Used only on shard 0.
+    /// The brokers' reports on their clocks and bucket access. Used only on shard 0.
     standings: Standings,
     inventory: inventory::PartialInventory,
     inspector: Inspector,
@@ -122,9 +122,9 @@ pub(crate) struct ShardState {
     fan_outs: FanOuts,
     /// Requests to other shards that are not answered yet.
     forwards: Forwards,
-    /// The same for other brokers. Only on shard 0.
+    /// Requests to other brokers that are not answered yet. Used only on shard 0.
     relays: Relays,
-    /// Participates in the metadata Raft group. Only on shard 0.
+    /// The controller, which participates in the metadata Raft group. Only shard 0 has one.
     controller: Option<Controller>,
     timers: Timers,
     turn_order: TurnOrder,
@@ -140,7 +140,7 @@ impl ShardState {
         self.intake.handshakes(&mut self.connections, &mut self.links)
     }
 
-    /// Borrows what produce requests may change.
+    /// Borrows the state that produce requests may change.
     fn produce(&mut self) -> ProduceHandler<'_> {
         ProduceHandler {
             inspector: &mut self.inspector,
@@ -155,7 +155,7 @@ impl ShardState {
         }
     }
 
-    /// Borrows what fetches may change.
+    /// Borrows the state that fetches may change.
     fn fetches(&mut self) -> FetchHandler<'_> {
         FetchHandler {
             lifecycle: &self.lifecycle,
@@ -196,7 +196,7 @@ impl ShardState {
         }
     }
 
-    /// Borrows what group requests may change.
+    /// Borrows the state that group requests may change.
     fn groups(&mut self) -> GroupsHandler<'_> {
         GroupsHandler {
             groups: &mut self.groups,
@@ -206,7 +206,7 @@ impl ShardState {
         }
     }
 
-    /// Borrows what queue requests may change.
+    /// Borrows the state that queue requests may change.
     fn queues(&mut self) -> QueuesHandler<'_> {
         QueuesHandler {
             queues: &mut self.queues,
@@ -242,7 +242,7 @@ impl ShardState {
         }
     }
 
-    /// Borrows what requests to the controller may change. `None` on all shards but 0.
+    /// Borrows the state that requests to the controller may change. Returns `None` on all shards but 0.
     fn controller(&mut self) -> Option<ControllerHandler<'_>> {
         Some(ControllerHandler {
             lifecycle: &self.lifecycle,
@@ -306,7 +306,8 @@ impl ShardState {
             Event::SpaceMeasured { directories } => {
                 self.space.on_measured(cx, &self.lanes, directories);
                 self.report_usage(cx);
-                // Old files become obsolete when the new ones are recovered or rebuilt.
+                // Recheck the placement, because a replica's old files become obsolete once its new files are recovered
+                // or rebuilt.
                 self.place_lanes(cx);
             }
             Event::CoreSampled(sample) => self.recorder.on_core_sampled(cx.now.monotonic, sample),

@@ -23,9 +23,11 @@ use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effects;
 use crate::{Cx, Shard};
 
-/// The window spans two observations, so each slow request is reported twice, in case another broker misses one report.
+/// The query for recent slow requests. Its window spans two observations, so each slow request is reported twice, in
+/// case another broker misses one report.
 const SLOWEST_OF_LATE: SlowRequests = SlowRequests { within_ms: 2_000 };
-/// A follower answers several heartbeats in this time.
+/// A follower counts as out of contact after this long without a message. A healthy follower answers several heartbeats
+/// in this time.
 const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
 
 /// A producer eviction is reported for this long, so that a scrape every 15 s sees it.
@@ -34,7 +36,8 @@ const EVICTION_REPORT_MS: u64 = 16_000;
 const CAUSE_BYTES_MAX: usize = 500;
 
 impl Shard {
-    /// Takes the traffic and the reports since the previous call, so a shard can have only one observer.
+    /// Returns an observation of the shard. This consumes the traffic counts and the reports since the previous call,
+    /// so a shard can have only one observer.
     pub fn observe(&mut self, now: Now, memory: &mut dyn Memory, depth: Depth) -> Observation {
         let mut effects = Effects::default();
         let (state, cx) = &mut self.split(now, memory, &mut effects);
@@ -173,7 +176,7 @@ impl ShardState {
     }
 }
 
-/// Followers read from the bucket too, but only the leader uploads.
+/// Reports the state of a lane's tiered storage. Followers read from the bucket too, but only the leader uploads.
 fn observe_tier(lane: &Lane) -> BucketReport {
     let status = lane.log().tier_status().unwrap_or_default();
     let read_failure = status.read_failure.map(|failure| FailedRead {
@@ -198,7 +201,7 @@ fn observe_tier(lane: &Lane) -> BucketReport {
     BucketReport { lanes: vec![used], upload_failure, read_failure, ..BucketReport::default() }
 }
 
-/// A cause may quote a server response of any length.
+/// Truncates a failure's cause, which may quote a server response of any length.
 fn short_cause(cause: &str) -> Box<str> {
     cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)].into()
 }

@@ -79,7 +79,7 @@ impl ShardState {
         }
         self.lifecycle.on_lanes_created();
         let view = Arc::clone(cx.view);
-        // Replicas close first, since a lane opens anew only after its old log has stopped. Files are deleted last, when
+        // Close replicas first, since a lane is reopened only after its old log has stopped. Delete files last, when
         // every replica that needs them is open.
         for lane in self.lanes.data_lanes() {
             if let Some(record) = view.lane(self.lanes[lane].id()) {
@@ -335,7 +335,8 @@ impl ShardState {
 
 /// Decides whether the files in a folder are needed. The view must be current.
 fn disposal_of(cx: &Cx<'_>, lanes: &Lanes, folder: LaneFolder) -> Disposal {
-    // Files of a lane that the metadata does not know may be newer than the metadata, after a restore.
+    // Keep the files of a lane that the metadata does not know, because after a restore they may be newer than the
+    // metadata.
     let Some(record) = cx.view.lane(folder.lane) else { return Disposal::Keep };
     // Only the lane's own shard knows whether the files are in use.
     if record.shard_in(cx.config.layout()) != cx.config.shard {
@@ -361,7 +362,7 @@ fn disposal_of(cx: &Cx<'_>, lanes: &Lanes, folder: LaneFolder) -> Disposal {
     if placement.directory == folder.directory {
         return Disposal::Keep;
     }
-    // An earlier attempt has left a partial copy.
+    // An earlier attempt at this disk move has left a partial copy.
     if placement.disk_move.is_some_and(|disk_move| disk_move.to == folder.directory) {
         return Disposal::DeleteNow;
     }

@@ -124,7 +124,8 @@ impl ShardState {
         flow
     }
 
-    /// Whether a dispatched request stays in its buffer. If so, the connection is queued to resume when the wait ends.
+    /// Whether a dispatched request has to stay in its receive buffer. If so, the connection is queued to resume when
+    /// the wait ends.
     #[inline(always)]
     pub(super) fn waits(&mut self, unparsed: &mut Unparsed, flow: Flow) -> bool {
         let Flow::Wait(wait) = flow else { return false };
@@ -141,7 +142,7 @@ impl ShardState {
 
     /// Gives the rest of the slice to the batches that wait for a lane.
     pub(super) fn resume_waiting(&mut self, cx: &mut Cx<'_>) {
-        // Start each slice at a different queue, because the first queue may use it up.
+        // Start each slice at a different queue, because the first queue may use up the whole slice.
         let first = self.turn_order.next_batch_slice();
         let lane_count = self.lanes.len() as u64;
         for position in first..first + 2 * lane_count {
@@ -188,7 +189,7 @@ impl ShardState {
 
     /// Resumes a session, if it is still waiting for `wait`. Returns whether it consumed any bytes.
     fn resume(&mut self, cx: &mut Cx<'_>, conn: Conn, wait: Wait) -> bool {
-        // A long list of sessions that make no progress must also use up the slice.
+        // Count each attempt as work, so that even a long list of sessions that make no progress uses up the slice.
         cx.work.add(cost::FRAME);
         if !self.connections.sessions().is_waiting(conn, wait) {
             return false;

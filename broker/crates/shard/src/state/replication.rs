@@ -86,7 +86,7 @@ impl ShardState {
         self.with_replica(cx, lane, |replica, log, now| replica.on_view(view, log, now));
     }
 
-    /// The same for all lanes that a new view has changed.
+    /// Gives the latest metadata to the replicas of all lanes that a new view has changed.
     pub(super) fn apply_view_to_lanes(&mut self, cx: &mut Cx<'_>, changed: &[LaneId]) {
         for id in changed {
             if let Some(lane) = self.lanes.index_of(*id) {
@@ -113,7 +113,8 @@ impl ShardState {
             match read {
                 ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
                 ReadOwner::Offsets(id) => self.offsets.retry(id),
-                // Coordinators and queues are dropped when their leadership ends.
+                // These readers need no notification, because coordinators and queues are dropped when their leadership
+                // ends.
                 ReadOwner::Groups(_) | ReadOwner::Queues(_) | ReadOwner::Transactions(_) => {}
             }
         }
@@ -240,7 +241,7 @@ impl ShardState {
             true => AppendOutcome::Part(0),
         };
 
-        // A follower does not know the producers. It treats them as quiet unless the lane receives bulk data.
+        // A follower does not know the producers, so it treats them as quiet unless the lane receives bulk data.
         let now = cx.now.monotonic;
         target.copy_inflow().add(now, entries.piece.len);
         let is_awaited = entries.piece.len > 0 && !entries.append.may_linger;
@@ -334,7 +335,7 @@ impl ShardState {
         self.offer_transfers(cx);
         for lane in self.lanes.indexes() {
             self.create_replica(cx, lane);
-            // Also checks whether a follower may still serve consumers.
+            // The tick also checks whether a follower may still serve consumers.
             self.with_replica(cx, lane, |replica, log, now| replica.on_tick(log, now));
             self.lanes[lane]
                 .request_missing_entry(cx, &mut self.links.sender(&mut self.connections));
@@ -461,7 +462,7 @@ impl ShardState {
         }
     }
 
-    /// Appends the epoch-start entry. If the log has no space, retries as soon as it does.
+    /// Appends the epoch-start entry. If the log has no space, retries as soon as space is available.
     fn begin_epoch(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, epoch: Epoch) {
         match self.lanes[lane].begin_epoch(cx, epoch) {
             EpochStart::Appended(lsn) => self.with_replica(cx, lane, |replica, log, now| {

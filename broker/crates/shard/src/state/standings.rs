@@ -50,7 +50,7 @@ impl ShardState {
         self.on_fitness(cx, fitness);
     }
 
-    /// The replicas see the change on their next tick.
+    /// Applies a new result of the comparison with the other brokers. The replicas see the change on their next tick.
     pub(super) fn on_fitness(&mut self, cx: &mut Cx<'_>, fitness: Fitness) {
         for lane in self.lanes.iter_mut() {
             lane.log_mut().set_clock_confirmed(fitness.is_clock_confirmed);

@@ -106,7 +106,7 @@ impl Shard {
         self.state.lanes[index].log().segment_count()
     }
 
-    /// Whether a lane is refused, or still being re-copied, because it has lost a file.
+    /// Whether a lane that has lost a file is not being served, or is still being copied again from other replicas.
     pub fn has_lost_file(&self) -> bool {
         self.state.lanes.iter().any(|lane| lane.log().lost_file().is_some())
     }

@@ -52,7 +52,7 @@ impl ShardState {
         self.lanes.active().any(|lane| lane.log().wants_turn())
     }
 
-    /// Runs one time slice, shared by all waiters. The next slice starts after the waiter that used this one up.
+    /// Runs one time slice, shared by all waiters. The next slice starts after the waiter that used up this slice.
     #[inline(never)]
     fn run_waiters(&mut self, cx: &mut Cx<'_>) {
         cx.work.begin_slice(cx.now.monotonic);
@@ -98,7 +98,7 @@ impl ShardState {
         self.turn_order.has_demand = demand != Demand::None;
 
         let pause_end = cx.work.review_pause(cx.now.monotonic, |commit| {
-            // A follower's part is done once its own fsync completes.
+            // A leader waits for the commit, but a follower is done once its own fsync completes.
             let log = self.lanes[commit.lane].log();
             let is_leader = commit.producer.is_some();
             commit.end <= if is_leader { log.commit_index() } else { log.durable_end() }

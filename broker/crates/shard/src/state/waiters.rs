@@ -13,9 +13,10 @@ use crate::lanes::lane::Lane;
 use crate::step::turns::Demand;
 
 pub(super) struct Waiter {
-    /// Runs in each step, as does `deadline`. When there is no work, both must read no more than a few fields.
+    /// Returns whether the waiter has work, and how urgent it is. This function and `deadline` run in each step, so
+    /// when there is no work, both must read no more than a few fields.
     pub demand: fn(&ShardState, &Cx<'_>) -> Demand,
-    /// Continues the work in a turn that meets its demand.
+    /// Continues the work. Runs in a turn that meets the waiter's demand.
     pub on_turn: fn(&mut ShardState, &mut Cx<'_>),
     pub deadline: fn(&ShardState, &Cx<'_>) -> Option<Monotonic>,
     /// Runs when the deadline of any waiter has passed.
@@ -53,7 +54,8 @@ pub(super) fn each_waiter(mut visit: impl FnMut(Waiter)) {
     visit(SHUTDOWN);
 }
 
-/// A waiter without `on_turn` or `on_woken` only needs any step to run, because `finish_step` continues its work.
+/// The defaults, which do nothing. A waiter without its own `on_turn` or `on_woken` only needs some step to run,
+/// because `finish_step` continues its work.
 const DEFAULTS: Waiter = Waiter {
     demand: |_, _| Demand::None,
     on_turn: |_, _| {},
@@ -65,7 +67,7 @@ const DEFAULTS: Waiter = Waiter {
 const QUEUES: Waiter = Waiter {
     demand: |state, cx| state.queues.demand(cx.now.monotonic),
     on_turn: ShardState::run_queues,
-    // Queues that are due get a turn instead.
+    // Only future runs need a deadline, because queues that are already due get a turn.
     deadline: |state, cx| {
         unless_stopping(state, state.queues.next_run().filter(|at| *at > cx.now.monotonic))
     },
@@ -177,7 +179,7 @@ const ROUTED: Waiter = Waiter {
 };
 
 const LOGINS: Waiter = Waiter {
-    // A pause must not delay revoking a permission.
+    // Demand prompt work, because a pause of the time slices must not delay revoking a permission.
     demand: |state, _| Demand::prompt_if(state.intake.is_reviewing()),
     deadline: |state, _| state.intake.logins().next_wake(),
     on_woken: |state, cx| state.intake.login(&mut state.connections).wake(cx),
@@ -189,8 +191,8 @@ const LOGS: Waiter = Waiter {
     deadline: |state, cx| {
         state.lanes.active().map(|lane| lane_deadline(lane, cx.now.monotonic)).min()
     },
-    // The timer does not keep the deadlines of inactive lanes. Visiting every lane here activates it, so its deadline
-    // is registered again.
+    // The timer does not keep the deadlines of inactive lanes. Visiting the lanes here activates all of them, so their
+    // deadlines are registered again.
     on_woken: |state, cx| {
         state.lanes.check_resting();
         for lane in state.lanes.indexes() {
@@ -224,7 +226,8 @@ fn lane_deadline(lane: &Lane, now: Monotonic) -> Monotonic {
     due.min(lane.pending().deadline_min())
 }
 
-/// A stopping broker dials no other brokers, and begins no periodic work.
+/// Drops a deadline if the broker is stopping, because a stopping broker dials no other brokers and begins no periodic
+/// work.
 #[inline]
 fn unless_stopping(state: &ShardState, deadline: Option<Monotonic>) -> Option<Monotonic> {
     deadline.filter(|_| !state.lifecycle.is_stopping())

@@ -23,7 +23,8 @@ impl Cx<'_> {
         used
     }
 
-    /// Borrowed memory also competes with stored state and the logs' buffers, which its ledger does not count.
+    /// Returns the amount of a resource that the memory budget still allows. The budget limits only borrowed memory,
+    /// which competes with stored state and the logs' buffers. The ledger for borrowed memory does not count those.
     fn room_in_budget(&self, resource: Resource, held: usize) -> u64 {
         if resource != Resource::Borrowed {
             return u64::MAX;

@@ -34,7 +34,7 @@ pub(crate) enum Line {
     Admin = 56,
 }
 
-/// The budget as a whole.
+/// Methods about the budget as a whole.
 impl Cx<'_> {
     /// Whether the payer has capacity for this many more bytes. If there is no payer, checks the capacity for the
     /// broker's own work.
@@ -80,7 +80,7 @@ impl Cx<'_> {
     }
 }
 
-/// The accounts.
+/// Methods about the accounts' shares of the budget.
 impl Cx<'_> {
     #[inline]
     pub fn set_payer(&mut self, payer: Option<Loan>) {
@@ -124,7 +124,8 @@ impl Cx<'_> {
         self.lasting_room(loan, self.config.memory_bytes / 16)
     }
 
-    /// The same for fetch sessions. A session without watches saves little, so sessions hit their limit first.
+    /// Bytes that the holder may add to its fetch sessions. A session without watches saves little, so sessions hit
+    /// their limit before watches do.
     pub fn room_for_sessions(&self, loan: &Loan) -> usize {
         self.lasting_room(loan, self.config.memory_bytes / 8)
     }

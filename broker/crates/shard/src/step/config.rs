@@ -40,11 +40,11 @@ pub struct ShardConfig {
     /// Paths and sizes of the data directories, only for reports. Empty in the simulator.
     pub volumes: Vec<Volume>,
     pub log: LogSettings,
-    /// For the simulator: makes metadata segments no larger than data segments, so that a run fills many of them. They
-    /// may then be too small for a snapshot of all the metadata that a broker can hold.
+    /// Whether metadata segments are no larger than data segments. The simulator sets this, so that a run fills many
+    /// metadata segments. They may then be too small for a snapshot of all the metadata that a broker can hold.
     pub has_small_metadata: bool,
-    /// Controls batching while the disk is busy. When a lane has n write groups in flight, the next one is written once
-    /// it has accumulated n times this many bytes.
+    /// Controls batching while the disk is busy. When a lane has n write groups in flight, the next write group is
+    /// written once it has accumulated n times this many bytes.
     pub gather_bytes: usize,
     /// Maximum work spent unpacking a batch within a step. Only tests lower it, so that ordinary batches are offloaded.
     pub batch_work_max: u64,
@@ -55,21 +55,22 @@ pub struct ShardConfig {
     pub retention_every: Nanos,
     /// Memory budget in bytes, for everything that the shard holds for clients and write groups.
     pub memory_bytes: usize,
-    /// The lanes' tail caches may use the idle part of that budget. Tests turn this off to reach the disk with few records.
+    /// Whether the lanes' tail caches may use the idle part of the memory budget. Tests turn this off, so that they
+    /// need only a few records to cause disk reads.
     pub lends_idle_memory: bool,
     /// Largest frame after hello in bytes, control table and payload together.
     pub frame_bytes_max: usize,
-    /// Client connections of this shard.
+    /// Maximum number of client connections to this shard.
     pub connections_max: u32,
-    /// Client connections of this shard from one IP address.
+    /// Maximum number of client connections to this shard from one IP address.
     pub connections_per_address_max: u32,
     /// This broker's id in its cluster. 1 for a standalone broker.
     pub broker: BrokerId,
     /// Random number drawn at each broker startup and shared by all its shards. Distinguishes the processes of one
     /// broker.
     pub life: u64,
-    /// Drawn from the operating system at each startup, for this shard alone. Everything that a client must not be able
-    /// to predict is derived from it: segment and login nonces, and connection names.
+    /// A secret drawn from the operating system at each startup, for this shard alone. Everything that a client must
+    /// not be able to predict is derived from it: segment and login nonces, and connection names.
     pub secret: Secret,
     /// Age of the data directories, updated by [`super::event::Event::DirectoriesAged`]. 0 means unknown.
     pub age: u32,
@@ -87,13 +88,14 @@ pub struct ShardConfig {
     pub accepts_lost_files: bool,
     /// Address that other brokers and clients connect to.
     pub advertise: SocketAddr,
-    /// Where Kafka clients reach this broker. If `None`, it does not listen for them, and they do not see it as a node.
+    /// The address at which Kafka clients reach this broker. If `None`, the broker does not listen for Kafka clients,
+    /// and they do not see it as a node.
     pub kafka_endpoint: Option<KafkaEndpoint>,
     /// The settings that this broker registers.
     pub options: BrokerOptions,
-    /// Rack of this broker. The replicas of a lane are spread over racks. Empty: no preference.
+    /// Rack of this broker. The replicas of a lane are spread over racks. An empty name means no preference.
     pub rack: Box<str>,
-    /// Replicas per lane, an odd number. Fewer if the cluster has fewer brokers.
+    /// Number of replicas per lane, which is odd. A lane gets fewer replicas if the cluster has fewer brokers.
     pub replicas_default: u8,
     /// A broker that has been unreachable for this long loses its leaderships.
     pub detect: Nanos,
@@ -105,7 +107,7 @@ pub struct ShardConfig {
     pub groups: GroupSettings,
     pub transactions: TransactionSettings,
     pub kafka: KafkaSettings,
-    /// Keep histograms of stage times, and the slowest requests.
+    /// Whether to keep histograms of stage times, and the slowest requests.
     pub records_requests: bool,
     /// Present if the broker has a cluster key. In that case every client must log in, and every request must be
     /// allowed by an ACL rule.
@@ -203,7 +205,7 @@ impl ShardConfig {
         !self.cluster_brokers.is_empty()
     }
 
-    /// Whether this broker discards lost or corrupt metadata, and copies it from the other brokers. That requires a
+    /// Whether this broker discards lost or corrupt metadata, and copies it from the other brokers. Copying requires a
     /// quorum without this broker, and therefore a cluster of three. The configuration may list fewer brokers than the
     /// cluster has.
     pub fn may_copy_metadata(&self) -> bool {
@@ -275,9 +277,9 @@ impl ShardConfig {
 /// Transaction limits. Only tests lower them.
 #[derive(Clone, Copy, Debug)]
 pub struct TransactionSettings {
-    /// The last epoch of a transactional producer id.
+    /// The highest epoch that a transactional producer id can have.
     pub epoch_max: u16,
-    /// See `LogConfig::transaction_items_max`.
+    /// Size limit of a lane's transaction table, in items. See `LogConfig::transaction_items_max`.
     pub lane_items_max: usize,
 }
 

@@ -151,7 +151,7 @@ pub(crate) struct Cx<'a> {
 }
 
 impl Cx<'_> {
-    /// The part that a log needs.
+    /// Borrows the part of the context that a log needs.
     pub fn io(&mut self) -> Io<'_> {
         Io { now: self.now, memory: self.memory, disk_queue: self.effects, ops: self.ops }
     }
@@ -172,8 +172,8 @@ impl Cx<'_> {
         self.config.is_view_caught_up(self.view)
     }
 
-    /// Whether this broker's former data directories had a replica of the lane. If the current ones have no files for
-    /// it, the files count as lost rather than the replica as new.
+    /// Whether this broker's former data directories had a replica of the lane. If so, and the current directories have
+    /// no files for the lane, the replica has lost its files and does not count as new.
     pub fn is_inherited(&self, lane: LaneId) -> bool {
         self.view.state().is_inherited(self.config.broker, lane) && !is_planted(Bug::EmptyDiskVotes)
     }

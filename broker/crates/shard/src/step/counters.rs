@@ -110,7 +110,7 @@ counters! {
     atomic_writes,
     /// Group coordinator partitions that were replayed after a startup or an election.
     group_loads,
-    /// Loads that skipped records which no replica can read.
+    /// Replays of group coordinator partitions that skipped records which no replica can read.
     group_losses,
     group_snapshots,
     /// Records that queues sent to workers, and how many of those were redeliveries.
@@ -128,7 +128,7 @@ counters! {
     fetch_waits,
     /// Requests that watch partitions. Each fetch that continues a Kafka fetch session makes one.
     watches,
-    /// Partitions that those requests have reported as changed.
+    /// Partitions that watch requests have reported as changed.
     watch_changes,
     /// Times that all watches of a connection were canceled, for lack of memory or because the ACL rules had changed.
     watch_resets,
@@ -138,7 +138,7 @@ counters! {
     requests_forwarded,
     /// Requests that other shards forwarded to this one.
     requests_adopted,
-    /// The produce requests among those.
+    /// Produce requests that other shards forwarded to this one.
     produces_adopted,
     requests_overloaded,
     /// Times that reading from a connection was paused until there was memory for its next request.
@@ -149,7 +149,7 @@ counters! {
     /// Times that a connection waited for space in a lane's log.
     lane_busy,
     turns,
-    /// Links to other brokers: attempts, established links, and losses of established links.
+    /// Dial attempts to other brokers, links established, and established links lost.
     peer_dials,
     peer_links_made,
     peer_links_lost,
@@ -163,7 +163,7 @@ counters! {
     peer_frames_dropped,
     /// Error replies from other brokers.
     peer_errors,
-    /// Times that a replica here became leader, and that it stepped down.
+    /// Times that a replica here became leader, and times that one stepped down.
     lanes_begun,
     lanes_yielded,
     /// Lane replicas added to this broker while it ran, and replicas removed.

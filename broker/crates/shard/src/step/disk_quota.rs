@@ -8,8 +8,8 @@ use corelog_protocol::ids::PartitionId;
 
 use crate::Cx;
 
-/// Not retriable, because a quota may stay full for days. Retries would fill the producer's buffer and hold up its
-/// other topics.
+/// The refusal for a full quota. It is not retriable, because a quota may stay full for days. Retries would fill the
+/// producer's buffer and hold up the producer's other topics.
 const FULL: Refusal = Refusal::new(
     ErrorCode::LimitReached,
     "the disk quota is full, so nothing was appended: delete records or raise the quota; see `corelog quota list`",

@@ -52,12 +52,13 @@ pub enum Effect {
     Dial {
         dial: DialId,
         address: SocketAddr,
-        /// With a cluster key, the other side must prove that it has this broker id.
+        /// The broker that is dialed. If the cluster has a cluster key, the other side must prove that it has this
+        /// broker id.
         broker: BrokerId,
         shard: ShardId,
     },
     /// Check a password or a token on another thread, and report `Verified` exactly once. A connection has at most one
-    /// such check in flight. `peer` lets the driver share its time between addresses.
+    /// such check in flight. `peer` lets the driver share the verification time among client addresses.
     Verify {
         conn: Conn,
         peer: RemoteAddr,

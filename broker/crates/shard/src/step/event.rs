@@ -51,28 +51,29 @@ pub enum Event {
     Bucket { op: OpId, result: Box<BucketResult> },
     /// A message from another shard of this broker.
     FromShard { from: ShardId, message: Box<ShardMessage> },
-    /// Host names in the configuration resolve to new addresses. Brokers that are not listed keep theirs.
+    /// Host names in the configuration resolve to new addresses. Brokers that are not listed keep their addresses.
     AddressesResolved { brokers: Vec<(BrokerId, SocketAddr)> },
-    /// The driver has incremented the age stored in the data directories, and fsynced it. Only for shard 0. A directory
-    /// with an outdated age was restored from an old copy.
+    /// The driver has incremented the age stored in the data directories, and fsynced it. Only shard 0 gets this event.
+    /// A directory with an outdated age was restored from an old copy.
     DirectoriesAged { age: u32 },
     /// A file in this data directory was removed or replaced while the broker was running. Nothing more may be written
     /// there.
     DirectoryLost { directory: DirectoryId },
-    /// This broker has a new health report for the other brokers. Only for shard 0.
+    /// This broker has a new health report for the other brokers. Only shard 0 gets this event.
     HealthReported { report: Vec<u8> },
     /// The health evaluation has a new result for clients.
     HealthEvaluated { reply: Box<HealthReply> },
-    /// The same evaluation has totaled the disk space quota usage.
+    /// The health evaluation has totaled the disk space quota usage.
     DiskQuotasMeasured { quotas: Arc<DiskQuotas> },
-    /// The same evaluation has found that these followers are far behind. Only for shard 0.
+    /// The health evaluation has found that these followers are far behind. Only shard 0 gets this event.
     SyncMeasured { out_of_sync: Arc<OutOfSync> },
     /// Measurements of each data directory, indexed by its number and taken every few seconds. Used in reports to the
     /// operator and to the controller.
     SpaceMeasured { directories: Vec<DirectoryMeasure> },
-    /// The shard's CPU usage, sampled ten times per second. Only for reports to the operator.
+    /// The shard's CPU usage, sampled ten times per second. Used only in reports to the operator.
     CoreSampled(CoreSample),
-    /// The driver's own counters have changed. Always the same names in the same order. Only for reports to the operator.
+    /// The driver's own counters have changed. The list always has the same names in the same order, and is used only
+    /// in reports to the operator.
     DriverCounted { counters: Vec<(&'static str, u64)> },
     /// Response to `Effect::Turn`, at the end of a pass of the driver's loop. Under load, input may still be unread.
     Turn,
@@ -104,7 +105,7 @@ impl Accepted {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DirectoryMeasure {
     pub free_bytes: u64,
-    /// Size of all files in it.
+    /// Total size of all files in the directory.
     pub file_bytes: u64,
 }
 
@@ -112,7 +113,7 @@ pub struct DirectoryMeasure {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CoreSample {
     pub elapsed: Nanos,
-    /// Time on the core.
+    /// Time during which the thread was running on the core.
     pub busy: Nanos,
     /// Time during which the thread was runnable but not running.
     pub stolen: Nanos,

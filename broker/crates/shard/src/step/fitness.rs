@@ -9,7 +9,8 @@ pub struct Fitness {
     pub is_clock_confirmed: bool,
     /// Whether a majority of the clocks are ahead of this broker's, or half of them are behind it.
     pub is_clock_wrong: bool,
-    /// Whether another broker's clock is over an hour behind, which makes the timestamps that it stores too old.
+    /// Whether another broker's clock is over an hour behind, in which case that broker stores timestamps that are too
+    /// old.
     pub is_peer_far_behind: bool,
     /// The brokers that are handing off their leaderships because their clock or their bucket access is faulty.
     pub unfit: Vec<BrokerId>,

@@ -9,7 +9,7 @@ use crate::Cx;
 pub(crate) struct Lifecycle {
     /// Time of `Event::Start`.
     started_at: Option<Monotonic>,
-    /// A view was applied. It may be empty if the metadata could not be read.
+    /// Whether a view has been applied. The view may be empty if the metadata could not be read.
     has_view: bool,
     are_lanes_created: bool,
     /// Whether `Effect::Ready` was emitted.
@@ -30,10 +30,10 @@ enum Shutdown {
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stopping {
-    /// When to stop waiting for requests and clients.
+    /// The time at which the shard stops waiting for requests and clients.
     pub deadline: Monotonic,
-    /// The time at which this broker leaves the metadata Raft group at the latest, even if its disk hangs. The deadline
-    /// is needed because a leader that stays in the group keeps the other members from electing a new one.
+    /// The deadline by which this broker leaves the metadata Raft group, even if its disk hangs. The deadline is needed
+    /// because a leader that stays in the group keeps the other members from electing a new one.
     pub group_exit_at: Monotonic,
     pub stage: StopStage,
 }

@@ -22,7 +22,8 @@ const NO_PLACE: Refusal = Refusal::retry_soon(
 #[derive(Debug)]
 pub struct Loan {
     charge: Charge,
-    /// The sum of the connection's loans. `None` if the connection is on another shard, which enforces its limit.
+    /// The sum of the connection's loans. `None` if the connection is on another shard, in which case that shard
+    /// enforces the connection's limit.
     connection_bytes: Option<Rc<Cell<usize>>>,
     priority: Priority,
 }
@@ -32,7 +33,7 @@ pub struct Loan {
 pub enum Priority {
     Ordinary,
     Heartbeat,
-    /// A batch whose receive buffer was already granted memory. Copying the batch needs no extra memory for long,
+    /// A batch whose receive buffer was already granted memory. Copying the batch needs extra memory only briefly,
     /// because the copy replaces that buffer.
     GrantedBatch,
     Admin,
@@ -112,8 +113,8 @@ impl Drop for Loan {
     }
 }
 
-/// Divides a table's capacity among accounts. Such a table needs a limit on its length, in addition to the memory
-/// budget, because steps scan it.
+/// Divides a table's capacity among accounts. A table that steps have to scan needs a limit on its length, in addition
+/// to the memory budget.
 #[derive(Debug)]
 pub struct Permits<const COUNT: usize>(Ledger);
 

@@ -83,7 +83,7 @@ pub(crate) fn log_config(
     config.disk_bytes =
         shard.volumes.get(usize::from(directory.0)).and_then(|volume| volume.total_bytes);
     // A checkpoint of the producer table must fit into an eighth of a segment, and the table itself into a fifth of the
-    // memory. While this replica is the leader, its limit applies to all replicas.
+    // memory. While this replica is the leader, its limit on the table size applies to all replicas.
     let producers = (config.segment_bytes as usize / 8 / PRODUCER_IMAGE_BYTES)
         .min(shard.memory_bytes / 5 / led_lanes / PRODUCER_BYTES);
     config.producers_max = config.producers_max.min(producers).max(16);
@@ -92,7 +92,7 @@ pub(crate) fn log_config(
     let items =
         (config.segment_bytes as usize / 16 / 40).min(shard.memory_bytes / 16 / led_lanes / 128);
     config.transaction_items_max = shard.transactions.lane_items_max.min(items.max(256));
-    // Taken from the quarter of the memory that clients cannot fill with data.
+    // The memory for uncommitted batches comes from the quarter of the budget that clients cannot fill with data.
     let uncommitted = shard.memory_bytes / 4 / led_lanes / UNCOMMITTED_BYTES;
     config.uncommitted_max = config.uncommitted_max.min(uncommitted).max(1_000);
     if !is_metadata {

@@ -19,11 +19,12 @@ use corelog_replica::LaneReport;
 
 use super::fitness::Fitness;
 
-/// Clients that connect to the right shard cause no such messages, except for metadata changes and reports.
+/// A message from one shard to another. Clients that connect to the right shard cause no such messages, except for
+/// metadata changes and reports.
 #[derive(Debug)]
 pub enum ShardMessage {
-    /// A request whose subject belongs to the receiver. The sender has already checked permissions. It is answered
-    /// exactly once, with `Reply` and the same token.
+    /// A request whose subject belongs to the receiver. The sender has already checked permissions. The request is
+    /// answered exactly once, with `Reply` and the same token.
     Request {
         token: Token,
         request: Allowed,
@@ -38,12 +39,12 @@ pub enum ShardMessage {
     FinishFetch {
         token: Token,
     },
-    /// One of the sender's connections is about to close. Its forwarded reads must be answered now.
+    /// One of the sender's connections is about to close. That connection's forwarded reads must be answered now.
     CancelReads {
         conn: Conn,
     },
-    /// One of the sender's connections has closed. Its forwarded reads, group requests and queue requests must be
-    /// answered now, and the grace period of its members starts.
+    /// One of the sender's connections has closed. That connection's forwarded reads, group requests and queue requests
+    /// must be answered now, and the grace period of its members starts.
     ConnectionClosed {
         conn: Conn,
     },
@@ -53,9 +54,9 @@ pub enum ShardMessage {
         bytes: usize,
     },
     Watch(WatchMessage),
-    /// Between the coordinator of a transaction and a lane.
+    /// A message between the coordinator of a transaction and a lane.
     Commit(CommitMessage),
-    /// Between the controller and a lane, for a restore point.
+    /// A restore point message between the controller and a lane.
     Cut(CutAddress, CutMessage),
     /// To shard 0: a bucket request has failed.
     BucketFailed,
@@ -81,10 +82,10 @@ pub enum ShardMessage {
     },
 }
 
-/// Between the shard that has a connection and a shard whose partitions it watches.
+/// A message between the shard that has a connection and a shard whose partitions the connection watches.
 #[derive(Debug)]
 pub enum WatchMessage {
-    /// The sender has checked the permissions. Answered with `ReplyTaken`.
+    /// Adds watches. The sender has checked the permissions, and the receiver answers with `ReplyTaken`.
     Add {
         conn: Conn,
         account: Account,

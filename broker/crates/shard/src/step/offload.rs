@@ -18,7 +18,7 @@ use crate::{Cx, LaneIndex};
 #[derive(Debug, Default)]
 pub(crate) struct Offloads {
     waiting: FairQueue<(Task, Offload)>,
-    /// The result is the amount of work that the task did.
+    /// The task that the helper thread is running. Its result is the amount of work that the task did.
     running: Option<(Pending<u64>, Offload)>,
 }
 
@@ -53,8 +53,8 @@ impl Cx<'_> {
                 || !inputs.any(|input| is_large(input) && input.account() == account);
         }
 
-        // Memory is short, so refuse if any large input is queued, or any input of this tenant. Other tenants' small
-        // inputs are ignored, because they may take hours to process and must not lock this tenant out.
+        // Memory is short, so refuse if the queue has any large input, or any input from this tenant. Other tenants'
+        // small inputs are ignored, because they may take hours to process and must not lock this tenant out.
         let tenant = account.tenant();
         let is_own = |input: &Charge| input.amount() > 0 && input.account().tenant() == tenant;
         input_bytes == 0 || !inputs.any(|input| is_large(input) || is_own(input))

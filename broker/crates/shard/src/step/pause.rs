@@ -21,21 +21,21 @@ const COOLDOWN_FACTOR: u64 = 2;
 pub(crate) struct QuietWriteGroup {
     pub lane: LaneIndex,
     pub end: Lsn,
-    /// `None` on a follower, which does not know the producer.
+    /// The producer's payer. `None` on a follower, which does not know the producer.
     pub producer: Option<Rc<Payer>>,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
-    /// `None` between two pauses.
+    /// The write group that the running pause waits for. `None` between two pauses.
     awaited: Option<QuietWriteGroup>,
     began_at: Monotonic,
     cooldown_until: Monotonic,
 }
 
 impl Pause {
-    /// Starts a pause unless it is too soon after the last one. A running pause switches to waiting for the newer write
-    /// group, but keeps its deadline.
+    /// Starts a pause unless the previous pause ended too recently. A running pause switches to waiting for the newer
+    /// write group, but keeps its deadline.
     pub fn begin(&mut self, now: Monotonic, commit: QuietWriteGroup) {
         if now < self.cooldown_until {
             return;

@@ -13,15 +13,15 @@ use crate::Cx;
 /// Periodic work. A tick is scheduled only while its owner wants one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tick {
-    /// The timeouts of connections, and of batches that wait for space.
+    /// Advances the timeouts of connections, and of batches that wait for space.
     Connections,
-    /// The metadata's Raft group.
+    /// Drives the metadata's Raft group.
     Metadata,
-    /// The replicas, which resend messages that may have been lost.
+    /// Lets the replicas resend messages that may have been lost.
     Replicas,
-    /// Replicas that are being added, removed, moved or erased.
+    /// Drives the replicas that are being added, removed, moved or erased.
     Placement,
-    /// The bucket's keeper, and the lanes that are being cut for a restore point.
+    /// Drives the bucket's keeper, and the lanes that are being cut for a restore point.
     Bucket,
 }
 
@@ -42,7 +42,7 @@ impl Default for Timers {
 }
 
 impl Timers {
-    /// Schedules a tick one interval from now, unless it is scheduled already or not wanted.
+    /// Schedules a tick one interval from now, unless the tick is already scheduled or is not wanted.
     #[inline]
     pub fn schedule(&mut self, tick: Tick, now: Monotonic, is_wanted: impl FnOnce() -> bool) {
         if self.ticks[tick as usize] == Monotonic::NEVER && is_wanted() {
@@ -55,8 +55,8 @@ impl Timers {
         }
     }
 
-    /// Whether a tick is due. It counts once, however late it is, because a process that was paused must not count the
-    /// ticks that it missed and conclude that other brokers are dead.
+    /// Whether a tick is due. An overdue tick fires only once, however late it is. Otherwise a process that was paused
+    /// would count all the ticks that it missed, and conclude that other brokers are dead.
     pub fn take_due(&mut self, tick: Tick, now: Monotonic) -> bool {
         let is_due = now >= self.ticks[tick as usize];
         if is_due {
@@ -65,7 +65,8 @@ impl Timers {
         is_due
     }
 
-    /// Reports the earliest of `deadline` and the ticks to the driver, if it is earlier than the one that the driver knows.
+    /// Reports the next wake-up time to the driver: the earliest of `deadline` and the ticks. Does nothing unless that
+    /// time is earlier than the one last reported.
     #[inline]
     pub fn request_wake(&mut self, cx: &mut Cx<'_>, deadline: Monotonic) {
         let at = self.ticks.into_iter().fold(deadline, Monotonic::min);

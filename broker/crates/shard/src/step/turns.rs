@@ -58,7 +58,7 @@ impl<T> Default for Turns<T> {
 }
 
 impl<T> Turns<T> {
-    /// Queues an item behind the others of its account.
+    /// Queues an item after the other items of the same account.
     #[inline]
     pub fn push_back(&mut self, item: T) {
         self.arrived.push_back(item);
@@ -83,8 +83,8 @@ impl<T> Turns<T> {
         }
     }
 
-    /// Takes the next item that may run in this step. In a slice, its account is the one that has caused the least
-    /// work. `account_of` returns `None` for an item that has finished in the meantime.
+    /// Takes the next item that may run in this step. During a slice, the item comes from the account that has caused
+    /// the least work. `account_of` returns `None` for an item that has finished in the meantime.
     #[inline]
     pub fn begin(
         &mut self,
@@ -98,7 +98,8 @@ impl<T> Turns<T> {
             let Some(account) = account_of(&item) else { continue };
             let payer = cx.work.payer(&account);
 
-            // In a slice only a lone item skips the fair queue. Otherwise new accounts could starve the backlog.
+            // During a slice, a new item bypasses the fair queue only if no other item is waiting. Otherwise new
+            // accounts could starve the backlog.
             let runs_now = if is_in_slice {
                 self.is_empty()
             } else {
@@ -126,8 +127,8 @@ impl<T> Turns<T> {
             cx.work.count_prompt(work);
         }
 
-        // Count the work against the account's position in the fair queue only if other items are waiting, or if it
-        // took a whole slice.
+        // Count the work against the account's position in the fair queue only if other items are waiting, or if this
+        // turn took a whole slice.
         if !self.is_empty() || work >= SLICE_WORK {
             self.backlog.spend(turn.payer.account(), work);
         }

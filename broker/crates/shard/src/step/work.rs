@@ -26,8 +26,8 @@ use super::pause::{Pause, QuietWriteGroup};
 /// Amount of prompt work after which a step defers the rest to a slice. It is enough for the fetches of a few
 /// consumers.
 const PROMPT_WORK: u64 = SLICE_WORK / 4;
-/// Work counts as recent for this many times its own duration. An account is busy while it has more than a slice of
-/// recent work.
+/// A piece of work counts as recent for this many times as long as it took. An account is busy while its recent work
+/// exceeds one slice.
 const LOAD_FACTOR: u64 = 8;
 const LOAD_BURST: Nanos = Nanos(LOAD_FACTOR * SLICE_WORK);
 /// An account is no longer busy after being idle for this long, however much work it has done.
@@ -36,51 +36,52 @@ const LOAD_MEMORY: Nanos = Nanos::from_millis(50);
 const PASS_WORK: u64 = 8 * SLICE_WORK;
 /// Slices stay short for this long after two successive requests have come from different accounts.
 const RIVAL_FOR: Nanos = Nanos::from_secs(1);
-/// Each time this many new payers have been created, all payers without a connection are removed. They are kept until
-/// then for the operator's reports.
+/// Each time this many new payers have been created, all payers without a connection are removed. Until then, such
+/// payers are kept for the operator's reports.
 const IDLE_PAYERS_MAX: usize = 256;
 /// Reports cover the current period of this length, and the one before it.
 const PERIOD: Nanos = Nanos::from_secs(5);
 
 /// The cost estimates. Only their order of magnitude matters.
 pub(crate) mod cost {
-    /// A frame or a batch, without its bytes.
+    /// Cost of handling a frame or a batch, excluding the per-byte cost.
     pub const FRAME: u64 = 400;
-    /// A request other than a produce, or one poll of an exchange.
+    /// Cost of a request other than a produce, or of one poll of an exchange.
     pub const REQUEST: u64 = 3_000;
-    /// A partition in one pass of a fetch.
+    /// Cost of one partition in one pass of a fetch.
     pub const PARTITION: u64 = 250;
-    /// One log call made by a search. It scans the lane's segment list, which may have thousands of entries.
+    /// Cost of one log call made by a search. The call scans the lane's segment list, which may have thousands of
+    /// entries.
     pub const LOOKUP: u64 = 8_000;
-    /// A producer's first batch in a partition: creating the producer entry with its owner, inserting it into the
-    /// table, and an eviction.
+    /// Cost of a producer's first batch in a partition. Covers creating the producer entry with its owner, inserting
+    /// the entry into the table, and an eviction.
     pub const NEW_PRODUCER: u64 = 5_000;
-    /// An offset that a group commits, with the encoding of its record for the journal.
+    /// Cost of one offset that a group commits, including encoding its journal record.
     pub const COMMITTED_OFFSET: u64 = 800;
-    /// A run of a partition's queues, without its records.
+    /// Cost of running a partition's queues once, excluding the cost of the records.
     pub const QUEUE_RUN: u64 = 16_000;
-    /// A report for the operator, which visits all connections or lanes.
+    /// Cost of a report for the operator, which visits all connections or lanes.
     pub const REPORT: u64 = 100_000;
-    /// Accepting a connection, and closing it.
+    /// Cost of accepting a connection and later closing it.
     pub const CONNECTION: u64 = 40_000;
 
-    /// A request or a response whose bytes are decoded, looked up or encoded.
+    /// Cost of decoding, looking up or encoding a request or a response of this size.
     pub const fn message(bytes: usize) -> u64 {
         REQUEST + 8 * bytes as u64
     }
 
-    /// Bytes that are checksummed and copied.
+    /// Cost of checksumming and copying this many bytes.
     pub const fn copy(bytes: u64) -> u64 {
         bytes / 2
     }
 
-    /// Stored batches that are queued for a socket. Only a small response copies them.
+    /// Cost of queuing stored batches for a socket. The batches are copied only if the response is small.
     pub fn queued_batches(count: usize, bytes: u64) -> u64 {
         30 * count as u64 + copy(bytes.min(1 << 20))
     }
 
-    /// Bytes that a fetch takes from the bucket. They are copied out of the bucket's response, checksummed, and copied
-    /// into the pool.
+    /// Cost of fetching this many bytes from the bucket. The bytes are copied out of the bucket's response,
+    /// checksummed, and copied into the pool.
     pub const fn bucket_read(bytes: u64) -> u64 {
         2 * copy(bytes)
     }
@@ -94,7 +95,7 @@ pub struct AccountWork {
     pub per_second: Nanos,
 }
 
-/// The work of a shard.
+/// Tracks the estimated work of a shard, in total and per account.
 #[derive(Debug, Default)]
 pub struct Work {
     total: u64,
@@ -109,7 +110,7 @@ pub struct Work {
     contested_until: Monotonic,
     /// The latest `load_until` of all payers.
     load_until: Monotonic,
-    /// The slice of this step ends when `total` reaches this. 0 in a step without a slice.
+    /// The value of `total` at which this step's slice ends. 0 if the step has no slice.
     slice_end: u64,
     /// Prompt work of this step.
     prompt: u64,
@@ -123,9 +124,9 @@ pub(crate) struct Payer {
     by_pass: Cell<Recent>,
     by_period: Cell<Recent>,
     inflow: Inflow,
-    /// The time at which the account's work so far is forgotten.
+    /// The time at which the account's past work no longer counts as recent.
     load_until: Cell<Monotonic>,
-    /// Items of the account in the backlogs of all `Turns`.
+    /// Number of items that the account has in the backlogs of all `Turns`.
     backlog_count: Cell<usize>,
 }
 
@@ -194,11 +195,11 @@ impl Work {
         self.total < self.slice_end && self.pause.awaited().is_none()
     }
 
-    /// Whether a new item of this account may run without a slice.
+    /// Whether a new item from this account may run immediately, without waiting for a slice.
     #[inline]
     pub(crate) fn is_prompt(&self, now: Monotonic, payer: &Payer) -> bool {
-        // If no other account is competing, even a busy account may run promptly, because it delays only itself. It
-        // must have no backlog though, or the new item would overtake older ones.
+        // If no other account is competing, even a busy account may run promptly, because it delays only itself. The
+        // account must have no backlog though, or the new item would overtake older ones.
         let is_contested = now < self.contested_until;
         let may_pass = if is_contested { payer.is_quiet(now) } else { !payer.has_backlog() };
         let spent = payer.by_pass.get().at(self.pass).current;
@@ -291,8 +292,8 @@ impl Work {
         self.charge(now, &payer, work);
     }
 
-    /// Records that an account's requests have arrived. Returns the work that they may cause without waiting for a
-    /// turn.
+    /// Records that an account's requests have arrived. Returns the amount of work that the requests may cause without
+    /// waiting for a turn.
     #[inline]
     pub(crate) fn admit(&mut self, now: Monotonic, payer: &Rc<Payer>) -> u64 {
         if !self.latest.as_ref().is_some_and(|latest| Rc::ptr_eq(latest, payer)) {
@@ -305,8 +306,8 @@ impl Work {
         let is_contested = now < self.contested_until;
         let spent = if is_contested { payer.by_pass.get().at(self.pass).current } else { 0 };
 
-        // A busy account's requests must wait for a turn. The driver reads sockets in event order, so if they ran
-        // immediately, a quiet account would wait for one request on each of the busy account's connections.
+        // A busy account's requests must wait for a turn. The driver reads sockets in event order, so if those requests
+        // ran immediately, a quiet account would wait for one request on each of the busy account's connections.
         if is_contested && payer.is_busy(now) {
             return 0;
         }

@@ -29,8 +29,8 @@ impl Acceptor<'_> {
         // any connection from a broker's host may use a few extra slots.
         let reserved =
             if self.links.is_host_of_broker(cx, peer) { PEER_CONNECTIONS_RESERVED } else { 0 };
-        // A few connections above the limit are kept until their hello, so that the reply can tell the client why it is
-        // refused.
+        // A few connections above the limit are kept until their hello, so that the reply can tell the client why its
+        // connection is refused.
         let spare = spare_connections(cx);
         let mut session = Session::new(cx, conn, peer, transport);
         session.listener = listener;

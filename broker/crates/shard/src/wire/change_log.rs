@@ -1,5 +1,5 @@
-//! Writes one log line for each administrative change: what was requested, by which client, and with what outcome. With
-//! a cluster key, the audit log gets the change too.
+//! Writes one log line for each administrative change: what was requested, by which client, and with what outcome. If
+//! the cluster has a key, the change also goes to the audit log.
 //!
 //! The shard with the client's connection writes the line when it replies, so the origin is known no matter which shard
 //! or broker executed the change.
@@ -19,14 +19,15 @@ const CHANGE_BYTES: usize = 512;
 /// The changes that have no reply yet.
 #[derive(Debug, Default)]
 pub(super) struct ChangeLog {
-    /// Oldest first. A client may give several requests the same correlation id.
+    /// Each caller's open changes, oldest first. There can be several, because a client may give several requests the
+    /// same correlation id.
     open: BTreeMap<Caller, VecDeque<OpenChange>>,
 }
 
 #[derive(Debug)]
 struct OpenChange {
     origin: RemoteAddr,
-    /// `None` without a cluster key.
+    /// The client, as the audit log names it. `None` if the cluster has no key.
     actor: Option<Actor>,
     /// Each part gets a log line. A change to users and ACL rules has one part per edit.
     parts: Vec<ChangeDescription>,
@@ -54,7 +55,7 @@ impl ChangeLog {
     ) {
         cx.hold(held_bytes(&parts));
         let changes = self.open.entry(caller).or_default();
-        // All earlier changes but the last are marked already.
+        // Only the last of the earlier changes still has to be marked as ambiguous. The others are marked already.
         if let Some(earlier) = changes.back_mut() {
             earlier.is_ambiguous = true;
         }
@@ -80,7 +81,8 @@ impl ChangeLog {
         }
     }
 
-    /// Writes the log lines for a closed connection. Its changes proceed, but their results may never reach this shard.
+    /// Writes the log lines for the open changes of a closed connection. The changes still proceed, but their results
+    /// may never reach this shard.
     pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let closed = self.open.extract_if(Callers::OfConnection(conn).range(), |_, _| true);
         for change in closed.flat_map(|(_, changes)| changes) {

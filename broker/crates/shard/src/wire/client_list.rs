@@ -14,7 +14,7 @@ use super::session::table::Sessions;
 use super::session::{Phase, Role, Session};
 use crate::Cx;
 
-/// This shard's part of the reply. Omits other brokers and unauthenticated clients.
+/// Returns this shard's part of the client list. Omits other brokers and unauthenticated clients.
 pub(crate) fn list_clients(cx: &Cx<'_>, sessions: &Sessions, filter: &str) -> ClientListReply {
     let mut text = String::new();
     let mut matches = |session: &Session| {

@@ -20,7 +20,8 @@ use crate::Cx;
 /// A connection limit below this is not divided among accounts, because its reserve would be too small to help.
 const SHARED_SLOTS_MIN: usize = 64;
 
-/// Kafka's default for `connections.max.idle.ms`. Kafka clients expect to lose such a connection.
+/// Minimum idle time before a connection may be closed. Equals Kafka's default for `connections.max.idle.ms`, so Kafka
+/// clients expect to lose a connection that has been idle this long.
 const IDLE_MIN: Nanos = Nanos::from_secs(600);
 const IDLE_CLOSES_PER_TICK_MAX: usize = 256;
 
@@ -77,7 +78,8 @@ impl ConnectionSlots {
         self.add_stranger(cx, sessions, conn, address, count_max);
     }
 
-    /// The same for a client that needs no login. Its account is unknown until its first request.
+    /// Tracks a new session that needs no login, and whose account is therefore unknown until its first request. Closes
+    /// another such session if there are too many.
     pub(super) fn await_first_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -132,8 +134,8 @@ impl ConnectionSlots {
         reason
     }
 
-    /// Gives a connection a slot, if it has none. `is_replacement` means that the client is giving up another
-    /// connection for it.
+    /// Gives a connection a slot, if it has none. `is_replacement` means that the client is replacing another of its
+    /// connections with this one.
     ///
     /// # Errors
     /// The reason why the caller must close the connection.

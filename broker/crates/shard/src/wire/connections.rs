@@ -1,5 +1,5 @@
 //! The single exit point: every request result goes through [`Connections::reply`]. `dispatch` counts the request as
-//! open on its connection, and the reply removes it from that count.
+//! open on its connection, and the reply removes the request from that count.
 
 use std::collections::VecDeque;
 
@@ -41,8 +41,8 @@ pub(crate) struct PartResult {
     pub result: Result<Reply, Refusal>,
 }
 
-/// The owners that a reply modifies. Request handlers borrow only this, so they cannot reach logins, connection slots,
-/// claims or links.
+/// The part of the connection state that a reply modifies. Request handlers borrow only this struct, so they cannot
+/// reach logins, connection slots, claims or links.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     pub(super) sessions: Sessions,
@@ -51,13 +51,13 @@ pub(crate) struct Connections {
     pub(super) quotas: Quotas,
     pub(super) changes: ChangeLog,
     pub(super) denials: Denials,
-    /// Results of parts, until the step merges them into their fan-outs.
+    /// Results of fan-out parts, queued until the step merges them into their fan-outs.
     part_results: VecDeque<PartResult>,
     full_disk_warning: OncePerMinute,
 }
 
 impl Connections {
-    /// Counts a request against its connection, until its reply.
+    /// Counts a request against its connection, until the request gets its reply.
     ///
     /// # Errors
     /// The connection has too many open requests of this class. The request is counted anyway, and needs a reply.
@@ -88,8 +88,8 @@ impl Connections {
         }
     }
 
-    /// Removes a request from the open count. Apart from a reply, only a frame that will be dispatched again needs
-    /// this.
+    /// Removes a request from its connection's count of open requests. This is needed only for a reply, and for a frame
+    /// that will be dispatched again.
     #[inline]
     pub fn end_request(&mut self, caller: Caller) {
         if let Caller::Client(client) = caller
@@ -99,8 +99,8 @@ impl Connections {
         }
     }
 
-    /// Sends the result of a request to its caller. Each request gets exactly one. If the caller is gone, the result is
-    /// dropped.
+    /// Sends the result of a request to its caller. Each request gets exactly one result. If the caller is gone, the
+    /// result is dropped.
     #[inline(always)]
     pub fn reply(&mut self, cx: &mut Cx<'_>, caller: Caller, result: Result<Reply, Refusal>) {
         // A reply's size is a proxy for its handler's work. Batches and fetches count their own work.
@@ -147,7 +147,8 @@ impl Connections {
         }
     }
 
-    /// The size of such a reply, which may be a page of topics, is known only after encoding it.
+    /// Sends the result of an admin request. The reply may be a whole page of topics, and its size is known only after
+    /// encoding.
     #[inline(never)]
     fn send_admin_result(
         &mut self,
@@ -181,7 +182,7 @@ impl Connections {
         self.reply(cx, caller, Err(refusal));
     }
 
-    /// Refuses a request that no correct client sends. A connection is closed after a few of them.
+    /// Refuses a request that no correct client sends. A connection is closed after a few such requests.
     pub fn refuse_malformed(&mut self, cx: &mut Cx<'_>, caller: Caller, reason: &'static str) {
         match caller {
             Caller::Client(client) if client.ticket().tag != kafka::TICKET_TAG => {
@@ -229,7 +230,7 @@ impl Connections {
         self.part_results.pop_front()
     }
 
-    /// Number of requests of all connections that have no reply yet.
+    /// Number of unanswered requests across all connections.
     pub fn open_request_count(&self) -> u64 {
         self.sessions.iter().map(|session| u64::from(session.open_requests.total())).sum()
     }
@@ -246,7 +247,7 @@ impl Connections {
     }
 }
 
-/// The owners, and the handlers that borrow them.
+/// Accessors for the fields, and constructors for the handlers that borrow them.
 impl Connections {
     #[inline]
     pub fn sessions(&self) -> &Sessions {
@@ -318,7 +319,7 @@ fn reply_to_shard(cx: &mut Cx<'_>, to: ShardId, token: Token, result: Result<Rep
         }),
         result => result,
     };
-    // Released by `ReplyTaken`, when the other shard has the bytes.
+    // This memory is released by `ReplyTaken`, once the other shard has received the bytes.
     cx.hold(result.as_ref().map_or(0, Reply::transit_bytes));
     cx.send_to_shard(to, ShardMessage::Reply { token, result });
 }

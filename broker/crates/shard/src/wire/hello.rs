@@ -19,7 +19,8 @@ use crate::wire::session::{Greeting, Phase, Role, Session, Wait, label};
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 
-/// Carries no retry time, which is how clients distinguish it from a connection limit.
+/// The refusal for a hello that would replace a connection that is slow but alive. It carries no retry time, which is
+/// how clients distinguish it from a connection limit.
 const ONLY_SLOW: Refusal =
     Refusal::new(ErrorCode::Overloaded, "the connection to be replaced is slow, not dead: keep it");
 
@@ -97,8 +98,8 @@ impl Greeter<'_> {
             refuse_and_close(cx, self.sessions, conn, ticket, REMOVED);
             return false;
         }
-        // A client that knew another incarnation of this broker may hold offsets that never existed here. It must look
-        // up its topics again.
+        // A client that knew another incarnation of this broker may hold offsets that never existed here. The client
+        // must therefore look up its topics again.
         let is_stranger = hello.cluster.is_some_and(|cluster| cluster != cx.config.cluster)
             || hello.incarnation.is_some_and(|incarnation| incarnation != cx.config.incarnation);
         if is_stranger {
@@ -146,8 +147,8 @@ impl Greeter<'_> {
         self.sessions.send_message(cx, conn, ticket.number, &reply);
     }
 
-    /// Opens a session, and closes the one that it replaces. If a limit does not allow the new session, closes that one
-    /// instead.
+    /// Opens a client's session, and closes the session that it replaces. If a limit does not allow the new session,
+    /// closes the new session instead.
     fn admit_client(&mut self, cx: &mut Cx<'_>, conn: Conn, ticket: Ticket) {
         let Some(new) = self.sessions.get(conn) else { return };
         let peer = new.peer;
@@ -176,7 +177,7 @@ impl Greeter<'_> {
             return;
         }
         if let Some(replaced) = replaced {
-            // Close the old connection immediately. Otherwise late batches with level `none` from it could be appended
+            // Close the old connection immediately. Otherwise its late batches with level `none` could be appended
             // after newer batches from the new connection.
             self.sessions.close(cx, replaced, false);
         }

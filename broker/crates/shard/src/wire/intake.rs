@@ -1,7 +1,7 @@
-//! [`Intake`]: the owners that decide which connections and bytes get into a shard.
+//! [`Intake`]: the components that decide which connections and bytes get into a shard.
 //!
-//! It lends them to the handlers in this folder. Three events involve several owners, and this file defines the order
-//! in which they are called: a tick, an ACL change, and a closed connection.
+//! `Intake` lends these components to the handlers in this folder. Three events involve several components: a tick, an
+//! ACL change, and a closed connection. This file defines the order in which the components are called for each event.
 
 use std::ops::Range;
 
@@ -26,7 +26,7 @@ use super::{Connections, PeerShard};
 use crate::Cx;
 use crate::step::work::cost;
 
-/// Slots of the session table that one step reviews.
+/// Number of session table slots that one step reviews.
 const REVIEWS_PER_STEP: usize = 64;
 
 const HANGING: &str = "its transaction is stalled after AddOffsetsToTxn, and librdkafka may hang";
@@ -38,8 +38,8 @@ pub(crate) struct Intake {
     claims: Claims,
     /// Indexes of the connections whose grants have not been reviewed since the ACL rules changed.
     unreviewed: Range<usize>,
-    /// This broker was removed from the cluster. Clients are disconnected once forwarded requests
-    /// are answered.
+    /// Set if this broker was removed from the cluster. Its clients are then disconnected once forwarded requests are
+    /// answered.
     are_clients_dismissed: bool,
 }
 
@@ -69,7 +69,7 @@ impl Intake {
         let Self { slots, logins, claims, .. } = self;
         let Connections { sessions, exchanges, pacing, quotas, .. } = connections;
 
-        // Grants and lists come first, since the claims can use the memory that they free.
+        // Handle the grants and topic lists first, because the claims can use the memory that this frees.
         logins.recount_grants(cx);
         pacing.on_tick(cx);
         claims.on_tick(cx, sessions);
@@ -170,7 +170,7 @@ impl Intake {
     }
 }
 
-/// The owners, and the handlers that borrow them.
+/// Accessors for the fields, and constructors for the handlers that borrow them.
 impl Intake {
     #[inline]
     pub fn logins(&self) -> &Logins {

@@ -1,4 +1,4 @@
-//! Gives a native client the broker addresses for its listener.
+//! Gives a native client the broker addresses of the listener that the client is connected to.
 //!
 //! Handlers do not know the connection, so they write the main addresses. The connection's shard then replaces them in
 //! the reply.

@@ -59,7 +59,8 @@ pub(crate) fn name_payer(
         Request::Produce(produce) if matches!(produce.batch, Batch::Received { piece, .. } if piece.len as usize <= granted_bytes) => {
             Priority::GrantedBatch
         }
-        // Without logins, every client has admin permissions, so topic lookups must not count as admin requests.
+        // Topic lookups must not count as admin requests, because in a cluster without logins every client has admin
+        // permissions.
         Request::Admin(request)
             if !matches!(request.route(), AdminRoute::View)
                 && loan.is_quiet()
@@ -91,8 +92,8 @@ pub(crate) fn has_room_for_batch(
     let bytes = batch.len as usize;
     match (session.incoming.is_own(batch), must_wait) {
         (true, true) => true,
-        // The batch already has its own buffer, which is freed once the batch is copied into the write group. It may
-        // therefore use the reserve.
+        // The batch already has its own buffer, which is freed once the batch is copied into the write group. The batch
+        // may therefore use the reserve.
         (true, false) => bytes < cx.room_below(Line::SmallTenant),
         (false, _) => bytes < cx.room_for(session.borrowed.loan()),
     }

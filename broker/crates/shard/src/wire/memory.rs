@@ -40,7 +40,7 @@ pub(super) enum Grant {
 /// The connections that wait for memory.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
-    /// No queue is empty.
+    /// The queue of waiting connections for each account. No queue is empty.
     by_account: BTreeMap<Account, ClaimQueue>,
     /// The highest [`load`] since the queues were last checked.
     load_max: usize,
@@ -49,7 +49,7 @@ pub(crate) struct Claims {
 #[derive(Debug, Default)]
 struct ClaimQueue {
     waiting: VecDeque<WaitingClaim>,
-    /// The sum over `waiting`.
+    /// The sum of `arrived_bytes` over all claims in `waiting`.
     arrived_bytes: usize,
 }
 
@@ -101,8 +101,8 @@ impl Claims {
             return Grant::Now;
         }
 
-        // A waiting request keeps the bytes that have already arrived. Refuse it if those bytes would not leave the
-        // account enough memory to complete one of its requests.
+        // A waiting request keeps the bytes that have already arrived. Refuse the request if those bytes would not
+        // leave the account enough memory to complete one of its requests.
         let loan = session.borrowed.loan();
         let arrived_bytes = slot_bytes(arrived);
         let queued_bytes = queue.map_or(0, |queue| queue.arrived_bytes);
@@ -127,7 +127,7 @@ impl Claims {
         Grant::Later
     }
 
-    /// Resumes the waiting connections whose claims now fit. Checks them only after memory has been freed.
+    /// Resumes the waiting connections whose claims now fit. Checks the claims only after memory has been freed.
     #[inline]
     pub fn grant_freed_memory(&mut self, cx: &mut Cx<'_>, sessions: &mut Sessions) {
         if self.is_empty() {
@@ -146,7 +146,7 @@ impl Claims {
         self.grant_claims(cx, sessions);
     }
 
-    /// The account that holds the least comes first.
+    /// Grants the waiting claims, starting with the account that holds the least memory.
     #[inline(never)]
     fn grant_claims(&mut self, cx: &mut Cx<'_>, sessions: &mut Sessions) {
         let mut by_account = std::mem::take(&mut self.by_account);
@@ -226,7 +226,7 @@ fn load(cx: &Cx<'_>) -> usize {
     cx.used_bytes() + cx.ledgers.borrowed.held()
 }
 
-/// Whether memory that this holder takes beyond its limit comes out of other tenants' reserves.
+/// Whether any memory that the loan's holder takes beyond its limit would come out of other tenants' reserves.
 pub(super) fn fills_reserves(cx: &Cx<'_>, loan: &Loan) -> bool {
     loan.charge().held_by_tenant() > cx.config.memory_bytes / 4
         && cx.room_below(Line::ModestAccount) == 0

@@ -24,11 +24,11 @@ const SLICE_BYTES_MAX: usize = 1 << 20;
 const KEPT_LISTS_MAX: usize = 4;
 const KEPT_TICKS_MAX: u32 = 10;
 
-/// The exchanges that wait for a turn or for a list.
+/// The exchanges that wait for a turn or for a topic list.
 #[derive(Debug, Default)]
 pub(crate) struct Pacing {
     turns: FairQueue<Conn>,
-    /// Least recently used first. Only the first incomplete list is being encoded.
+    /// The topic lists, least recently used first. Only the first incomplete list is being encoded.
     lists: Vec<SharedList>,
     /// Whether a list has been started since the last tick.
     has_begun_list: bool,
@@ -100,8 +100,8 @@ impl Pacing {
         let (position, next) =
             self.lists.iter().enumerate().find(|(_, shared)| !shared.list.is_complete())?;
 
-        // While memory is short, start at most one list per tick. Lists that clients do not read then cannot crowd out
-        // producers, and producers cannot block the lists forever.
+        // While memory is short, start at most one list per tick. That way, lists that clients do not read cannot crowd
+        // out producers, and producers cannot block the lists forever.
         let may_begin = is_memory_ample(cx) || !self.has_begun_list;
         (cx.can_hold(SLICE_BYTES_MAX) && (may_begin || next.list.bytes() > 0)).then_some(position)
     }

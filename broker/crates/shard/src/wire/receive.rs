@@ -67,13 +67,13 @@ impl Frame {
 /// One connection's bytes that are being split into frames.
 pub(crate) struct Unparsed {
     conn: Conn,
-    /// `None` if the connection has no bytes.
+    /// The connection's bytes, or `None` if there are none.
     piece: Option<Piece>,
     /// Whether the bytes are in the session's own buffer. Otherwise they are in the shared buffer, and any remainder
     /// must be copied.
     is_held: bool,
     is_kafka: bool,
-    /// Quotas apply to the session.
+    /// Whether quotas apply to the session.
     is_metered: bool,
     /// Bytes at the start of `piece` that are consumed.
     used: usize,
@@ -128,7 +128,7 @@ impl Unparsed {
         self.is_metered
     }
 
-    /// A login among these bytes may have given the session a meter.
+    /// Checks again whether quotas apply, because a login among these bytes may have given the session a meter.
     #[inline]
     pub(super) fn update_metering(&mut self, session: &Session) {
         self.is_metered = session.meter.is_some();
@@ -168,7 +168,7 @@ impl Unparsed {
         if session.work.is_turn_over(cx.work.total() + cost::copy(self.used as u64)) {
             return Err(ParseEnd::Waiting(Wait::Turn));
         }
-        // When memory is short, a client that does not read its replies gets no more of them.
+        // When memory is short, stop handling requests from a client that does not read its replies.
         let is_short = session.unread_bytes() > SEND_BYTES_MAX_LOW_MEMORY && {
             session.recount_requests();
             session.role == Role::Client && cx.room_for(session.borrowed.loan()) == 0
@@ -200,7 +200,7 @@ pub(crate) struct Receiver<'a> {
 }
 
 impl Receiver<'_> {
-    /// Accepts bytes from the driver. Returns what can be parsed now.
+    /// Accepts bytes from the driver. Returns the bytes that can be parsed now.
     #[inline]
     pub fn on_received(&mut self, cx: &mut Cx<'_>, conn: Conn, piece: Piece) -> Option<Unparsed> {
         let session = self.sessions.get_mut(conn)?;
@@ -215,8 +215,8 @@ impl Receiver<'_> {
         incoming.last_bytes = piece.len as usize;
         session.timeouts.on_progress(piece.len as usize);
 
-        // The driver has read into the session's own buffer. Such a request covers only one read, so `end_parse` issues
-        // the next.
+        // The driver has read into the session's own buffer. The driver does that only once per request from the shard,
+        // so `end_parse` must request the next read.
         let is_own = incoming.is_own(piece);
         if is_own {
             incoming.received_own(piece);
@@ -242,8 +242,8 @@ impl Receiver<'_> {
         Some(Unparsed::new(session, piece, is_held))
     }
 
-    /// Called after a frame that concerned only its connection. If it completed a login, quotas apply to the frames
-    /// after it.
+    /// Called after a frame that concerned only its connection. If the frame completed a login, quotas apply to the
+    /// frames that follow.
     pub fn on_frame_handled(&self, unparsed: &mut Unparsed) {
         if let Some(session) = self.sessions.get(unparsed.conn) {
             unparsed.update_metering(session);
@@ -258,7 +258,7 @@ impl Receiver<'_> {
         Some(Unparsed::new(session, session.incoming.held(), true))
     }
 
-    /// Returns the next complete frame. Replies to invalid frames along the way.
+    /// Returns the next complete frame. Any invalid frames before it get an error reply.
     #[inline]
     pub fn next_frame(&mut self, cx: &mut Cx<'_>, unparsed: &mut Unparsed) -> NextFrame {
         let conn = unparsed.conn;

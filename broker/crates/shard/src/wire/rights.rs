@@ -33,7 +33,8 @@ impl GrantMemory {
         Grants::new(subject).with_pool(&self.pool, cx.config.memory_bytes / 32)
     }
 
-    /// Updates the budget. This happens on a tick or a close, so that requests do not have to do it.
+    /// Updates the budget with the grants' memory. This happens on a tick or when a connection closes, so that requests
+    /// do not have to pay for the update.
     pub fn recount(&mut self, cx: &mut Cx<'_>) {
         cx.release(self.held_bytes);
         self.held_bytes = self.pool.used_bytes();
@@ -94,7 +95,7 @@ pub(crate) fn check(
     })
 }
 
-/// Checks whether the client may do this to one partition of its request.
+/// Checks whether the client may perform this operation on one partition of its request.
 pub(crate) fn check_partition(
     cx: &Cx<'_>,
     sessions: &mut Sessions,

@@ -17,7 +17,7 @@ const BUDGET_BYTES_PER_STRANGER: usize = 128 << 10;
 /// The sessions that have not logged in yet.
 #[derive(Debug, Default)]
 pub(super) struct Strangers {
-    /// Oldest first. No list is empty.
+    /// The sessions of each network, oldest first. No list is empty.
     by_network: BTreeMap<Network, VecDeque<Stranger>>,
     count: usize,
     arrivals: u64,
@@ -37,7 +37,7 @@ impl Strangers {
     }
 
     /// Adds a session. If `count_max` is reached, returns the session to close, which is the oldest one from the
-    /// address that has the most. A flood from a few addresses therefore displaces only its own sessions.
+    /// address that has the most sessions. A flood from a few addresses therefore displaces only its own sessions.
     pub fn insert(&mut self, address: IpAddr, conn: Conn, count_max: usize) -> Option<Conn> {
         let mut evicted = None;
         if self.count >= count_max

@@ -2,10 +2,10 @@
 //!
 //! Until its login, a connection has one deadline, which counts from the start of its TLS handshake. Afterwards a
 //! timeout runs only while the shard waits for the peer: for the rest of a frame, or for space in the socket buffer.
-//! Any progress in either direction restarts it, so a slow link alone never closes a connection.
+//! Any progress in either direction restarts the timeout, so a slow link alone never closes a connection.
 //!
-//! That alone would let slow clients hold on to resources that others need, so while an account is short of memory or
-//! connections, its connections must complete a frame or a send within the timeout, or transfer
+//! This rule would let slow clients hold on to resources that others need. Therefore, while an account is short of
+//! memory or connections, its connections must complete a frame or a send within the timeout, or transfer
 //! `FRAME_BYTES_PER_TICK_MIN` per tick.
 
 use corelog_base::io::connection::Conn;
@@ -80,7 +80,7 @@ pub(super) fn tick_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn)
         return Timeout::Running;
     }
 
-    // All these waits are caused by the broker, so the client's frame timeout is paused during them.
+    // The client's frame timeout is paused during the waits checked below, because the broker causes all of them.
     let is_sending = session.outgoing.has_sends();
     let is_partial = session.is_within_frame() && !session.is_closing();
     if (is_sending || is_partial && session.wait == Wait::No) && has_timed_out(cx, session) {
@@ -90,7 +90,7 @@ pub(super) fn tick_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn)
             cx.counters.connections_timed_out += 1;
         }
         if session.phase == Phase::Closing {
-            // Replaces the close that waits for the sends.
+            // The pending close is waiting for sends to complete, so override it with an immediate close.
             cx.effects.push(Effect::Close { conn, after_sends: false });
         }
         sessions.close(cx, conn, !is_sending);

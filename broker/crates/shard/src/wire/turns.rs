@@ -16,7 +16,8 @@ use super::session::{Role, Session, Wait};
 use crate::Cx;
 use crate::step::work::{Inflow, Payer};
 
-/// Work of one connection in its turn. Several connections of an account fit into a slice.
+/// Amount of work that one connection may cause in its turn. It is small enough that several connections of an account
+/// fit into a slice.
 const TURN_WORK: u64 = SLICE_WORK / 4;
 
 /// A session's scheduling state.
@@ -47,8 +48,8 @@ impl Session {
         }
     }
 
-    /// Sets how much work newly arrived bytes may cause immediately. `is_held` means that they are in the session's own
-    /// buffer.
+    /// Sets how much work newly arrived bytes may cause immediately. `is_held` means that the bytes are in the
+    /// session's own buffer.
     #[inline]
     pub(super) fn admit_work(&mut self, cx: &mut Cx<'_>, bytes: u32, is_held: bool) {
         if self.role != Role::Client {
@@ -56,7 +57,7 @@ impl Session {
             return;
         }
 
-        // A hello or a login changes the account.
+        // Drop the cached payer if the account has changed, as happens after a hello or a login.
         let account = self.borrowed.loan().account();
         self.work.payer.take_if(|payer| payer.account() != account);
         let payer = self.work.payer.get_or_insert_with(|| cx.work.payer(account));
@@ -108,7 +109,7 @@ impl Sessions {
         inflow.is_bulk(now) || is_account_bulk && batch_bytes as usize > BLOCK_BYTES
     }
 
-    /// Whether a connection still waits for this reason.
+    /// Whether a connection is still waiting for the reason given by `wait`.
     pub fn is_waiting(&self, conn: Conn, wait: Wait) -> bool {
         self.get(conn).is_some_and(|session| !session.is_closing() && session.wait == wait)
     }

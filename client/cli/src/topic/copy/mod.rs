@@ -1,9 +1,9 @@
 //! `corelog topic copy`: copies a topic from another cluster, usually a read-only restore, into this one.
 //!
 //! The source is read in order, and the n-th record copied from a partition gets offset n in the target. The command
-//! therefore keeps no state: a second run derives its position from the target's end offset, and verifies it by
-//! comparing the last record. That part is in `records.rs`. This file creates the topic, and carries over the progress
-//! of groups and queues.
+//! therefore keeps no state: a second run derives its position from the target's end offset, and verifies that position
+//! by comparing the last record. That part is in `records.rs`. This file creates the topic, and carries over the
+//! progress of groups and queues.
 
 mod records;
 
@@ -40,7 +40,7 @@ const TRANSACTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Committed records keep their partitions, keys, headers and timestamps. Records get new offsets, and group offsets
 /// are translated. Queues are copied without their finished jobs. If interrupted, run the same command again to
 /// continue. Stop the producers, consumers and workers of the new topic first, because a group keeps any offset that it
-/// already has there.
+/// already has in the new topic.
 #[derive(Args, Debug)]
 pub struct CopyTopic {
     /// Name of the topic in the other cluster.
@@ -48,7 +48,7 @@ pub struct CopyTopic {
     /// Addresses of the other cluster.
     #[arg(long, value_name = "HOST:PORT,...")]
     from: String,
-    /// Profile for the other cluster. Default: the same credentials as for this one.
+    /// Profile for the other cluster. Default: the same credentials as for this cluster.
     #[arg(long, value_name = "FILE")]
     from_profile: Option<PathBuf>,
     /// Name of the copy. Default: the same name. The topic must be missing, empty, or an unfinished copy.
@@ -62,9 +62,9 @@ pub struct CopyTopic {
 #[derive(Serialize)]
 struct Copied {
     topic: String,
-    /// Records that this run has stored.
+    /// Number of records that this run has stored.
     records: u64,
-    /// Records that an earlier run has stored.
+    /// Number of records that an earlier run has stored.
     records_found: u64,
     finished_jobs_left_out: u64,
     /// Number of source offsets that `--skip-lost` has skipped.
@@ -85,7 +85,7 @@ struct SkippedOffset {
     partition: u32,
     /// The group's offset in the target.
     kept: u64,
-    /// The translation of its offset in the source.
+    /// The group's offset in the source, translated to a target offset.
     skipped: u64,
 }
 
@@ -211,8 +211,8 @@ impl Readers {
     }
 }
 
-/// Whether a config is applied only after the records are copied, because it would change or reject their timestamps,
-/// or keep an operator from deleting a failed copy.
+/// Whether a config is applied only after the records are copied, because the config would change or reject the
+/// records' timestamps, or keep an operator from deleting a failed copy.
 fn is_late(config: &TopicConfig) -> bool {
     config.name.starts_with("message.timestamp.") || config.name == PROTECTED_CONFIG
 }
@@ -301,7 +301,7 @@ impl Side<'_> {
     }
 
     /// Waits until the currently open transactions have ended, and then returns each partition's offset range. An open
-    /// transaction would hide all records after its first one.
+    /// transaction would hide all records after its first record.
     fn stable_bounds(&self, mut progress: Progress) -> Result<Vec<PartitionOffsets>> {
         let deadline = Instant::now() + TRANSACTION_WAIT_MAX;
         let mut bounds = self.bounds()?;
@@ -328,7 +328,7 @@ impl Side<'_> {
     }
 }
 
-/// Creates the queues, and cancels the jobs that each has finished in the source.
+/// Creates the queues, and cancels the jobs that each queue has finished in the source.
 fn copy_queues(
     target: &Side<'_>,
     queues: &[SourceQueue],

@@ -61,7 +61,8 @@ impl PartitionCopy {
         }
     }
 
-    /// Advances over the source's next record. Returns its offset in the target, or `None` if it is not copied.
+    /// Advances over the source's next record. Returns the record's offset in the target, or `None` if the record is
+    /// not copied.
     fn pass(&mut self, offset: Offset) -> Option<Offset> {
         self.rest.start = offset.next();
         if let Some(wanted) = &mut self.wanted {
@@ -238,7 +239,7 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Returns the offset at which copying resumes after a failed read, if it is allowed to continue.
+    /// Returns the offset at which copying resumes after a failed read, if the copy is allowed to continue.
     fn end_of_lost(&mut self, failure: ConsumeError) -> Result<Offset> {
         let (Error::RangeCorrupt { end, .. } | Error::Unpack { end, .. }) = failure.error else {
             return Err(failure.into());
@@ -307,7 +308,7 @@ fn send(producer: &corelog::Producer, topic: &str, placed: &Placed<'_>) -> Resul
     let Placed { batch, record, .. } = placed;
     let mut headers: Vec<Header<'_>> = record.headers.collect();
 
-    // A job's delay is measured from its append time, so copying would restart it.
+    // A job's delay is measured from its append time, so copying would restart the delay.
     let delay = headers.iter_mut().find(|header| header.name == DELAY_MS);
     let due_ms;
     if let Some(header) = delay
@@ -324,7 +325,8 @@ fn send(producer: &corelog::Producer, topic: &str, placed: &Placed<'_>) -> Resul
     producer.send(&copy)
 }
 
-/// Waits for a record, and checks that it got the expected offset. All offset translations rely on that.
+/// Waits for a record's delivery, and checks that the record got the expected offset. All offset translations rely on
+/// that.
 fn confirm((delivery, expected): (Delivery, Offset)) -> Result<()> {
     let report = delivery.wait().map_err(not_stored)?;
     if report.offset == Some(expected) {

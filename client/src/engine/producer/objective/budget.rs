@@ -1,5 +1,5 @@
-//! An objective's error budget: one record in 100 may be late. Rare stalls can exhaust it even if most intervals meet
-//! the goal.
+//! An objective's error budget: one record in 100 may be late. Rare stalls can exhaust the budget even if most
+//! intervals meet the goal.
 
 /// Intervals per period. With a goal of 2 ms a period lasts 2 s.
 const INTERVALS: u32 = 50;
@@ -9,7 +9,7 @@ pub(super) struct ErrorBudget {
     intervals: u32,
     records: u64,
     late: u64,
-    /// The last complete period had too many late records.
+    /// Whether the last complete period had too many late records.
     is_spent: bool,
 }
 

@@ -4,11 +4,12 @@
 //!
 //! The latency of a batch is that of its oldest record, from `produce` to delivery, so the measurement errs on the slow
 //! side. After each interval, the 99th percentile (by records) is compared with the goal. An interval lasts 20 times
-//! the goal, between 20 ms and 1 s. It is extended up to tenfold while fewer than 10 batches were delivered and nothing
-//! is late. An undelivered record that is older than the goal counts as late too.
+//! the goal, between 20 ms and 1 s. An interval is extended up to tenfold while fewer than 10 batches were delivered
+//! and nothing is late. An undelivered record that is older than the goal counts as late too.
 //!
 //! The goal is **missed** after eight intervals in a row above it, and while the error budget is spent: see
-//! `budget.rs`. It is **met** again after three intervals in a row within it. The user is notified of both changes.
+//! `budget.rs`. The goal is **met** again after three intervals in a row within it. The user is notified of both
+//! changes.
 
 mod budget;
 #[cfg(test)]
@@ -27,15 +28,15 @@ use crate::engine::{ObjectiveReport, ObjectiveState};
 const BATCHES_MIN: u64 = 10;
 const LENGTH_MAX: u64 = 10;
 
-/// Number of consecutive intervals above the goal after which it counts as missed.
+/// Number of consecutive intervals above the goal after which the goal counts as missed.
 const MISSES_MAX: u32 = 8;
 
-/// Number of consecutive intervals within the goal after which it counts as met again.
+/// Number of consecutive intervals within the goal after which the goal counts as met again.
 const HITS_MIN: u32 = 3;
 
 #[derive(Debug)]
 pub(crate) struct Objective {
-    /// In ns, as are all latencies here.
+    /// The latency goal in ns. All latencies in this module are in ns.
     goal: u64,
     state: ObjectiveState,
     /// Consecutive intervals within the goal, and above it.
@@ -50,7 +51,7 @@ pub(crate) struct Objective {
 /// Measurements since the last evaluation.
 #[derive(Debug)]
 struct Interval {
-    /// None if no record is in flight.
+    /// When the interval began. `None` if no record is in flight.
     began: Option<Monotonic>,
     /// Length as a multiple of the usual interval.
     length: u64,
@@ -94,7 +95,7 @@ impl Objective {
         }
     }
 
-    /// Begins an interval when a record is accepted, if there is none.
+    /// Called when a record is accepted. Begins an interval if none is running.
     pub(crate) fn on_accepted(&mut self, now: Monotonic) {
         self.interval.began.get_or_insert(now);
     }

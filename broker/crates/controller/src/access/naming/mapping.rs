@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use regex_lite::{Captures, Regex, RegexBuilder};
 
-/// Bounded because a shard maps a subject within one step, in time proportional to the lengths of both the rules and
-/// the subject.
+/// Length limits for the mapping rules and for a subject. They are needed because a shard maps a subject within one
+/// step, in time proportional to both lengths.
 const TEXT_BYTES_MAX: usize = 4096;
 const SUBJECT_BYTES_MAX: usize = 1024;
 /// Limits the size of a compiled pattern, which counted repetitions can make far larger than its text.
@@ -66,7 +66,8 @@ enum Case {
 }
 
 impl Mapping {
-    /// Kafka skips a rule that it cannot parse, whereas this returns an error.
+    /// Parses a list of mapping rules. Returns an error for a rule that cannot be parsed, whereas Kafka skips such a
+    /// rule.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         if text.len() > TEXT_BYTES_MAX {
             return Err(format!("the rules may have at most {TEXT_BYTES_MAX} bytes"));
@@ -90,7 +91,7 @@ impl Mapping {
         &self.text
     }
 
-    /// Returns `None` if no rule matches the subject.
+    /// Maps a subject to a name. Returns `None` if no rule matches the subject.
     pub(super) fn name_of(&self, subject: &str) -> Option<String> {
         if subject.len() > SUBJECT_BYTES_MAX {
             return None;
@@ -118,8 +119,8 @@ impl Mapping {
         if self.keeps_subject(name) && !next.keeps_subject(name) {
             return false;
         }
-        // The name is a whole subject that only the new mapping rules produce. A Deny rule for it was added in
-        // preparation for the new mapping rules, so it must not block the switch to them.
+        // The name is a whole subject that only the new mapping rules produce. A Deny rule for this name was therefore
+        // added in preparation for the new mapping, and must not block the switch.
         if next.keeps_subject(name) && !self.may_yield(name) {
             return true;
         }
@@ -219,7 +220,7 @@ impl Replacement {
         // Narrow down what a group can capture, where possible. If `$1` could be any whole subject, we could never
         // recognize that an ACL rule for a subject cannot match.
         let group = if groups_begin_values(pattern_text, group_count) { FROM_VALUE } else { ".*" };
-        // A pattern that stops early leaves the rest of the subject in the name.
+        // If the pattern does not match to the end of the subject, the rest of the subject stays in the name.
         let reaches_end = pattern_text.ends_with('$') || pattern_text.ends_with(".*");
         let end = if reaches_end && !pattern_text.contains('|') { "$" } else { "" };
         let expected_results = compile(&(results_with(group) + end))?;

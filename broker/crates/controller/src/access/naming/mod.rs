@@ -19,17 +19,18 @@ pub use mapping::Mapping;
 /// How a certificate's principal is derived. The string form is the value of `tls.principal`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum CertificateNaming {
-    /// `User:CN=shop`.
+    /// Uses the common name, as in `User:CN=shop`.
     #[default]
     CommonName,
-    /// `User:URI=spiffe://example.org/shop`.
+    /// Uses the URI, as in `User:URI=spiffe://example.org/shop`.
     Uri,
     /// The result of Kafka's mapping rules for the whole subject.
     Subject(Mapping),
 }
 
 impl CertificateNaming {
-    /// Returns the principal of a certificate. The caller must check that it does not belong to a user with a password.
+    /// Returns the principal of a certificate. The caller must check that the principal does not belong to a user with
+    /// a password.
     ///
     /// # Errors
     /// The reason, for the broker's log.

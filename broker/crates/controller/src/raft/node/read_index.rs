@@ -45,7 +45,8 @@ impl RaftNode {
             self.read = ReadRound { number, term, ..ReadRound::default() };
         }
         self.read.index = self.read.index.or(self.leader_read_index());
-        // A candidate that already replied may have become the leader since.
+        // Until the leader has replied, ask all voters again, because a candidate that already replied may have become
+        // the leader since.
         let is_wanted =
             |voter: &ReplicaId| self.read.index.is_none() || !self.read.answered_by.contains(voter);
         for to in self.members.all() {
@@ -66,8 +67,8 @@ impl RaftNode {
         };
         match self.read.index {
             None => ReadProgress::NoQuorum,
-            // Check this before counting the quorum, because the entries that are not applied yet may change the
-            // membership.
+            // Check the applied index before counting the quorum, because the entries that are not applied yet may
+            // change the membership.
             Some(index) if self.applied() < index => ReadProgress::Behind,
             Some(_)
                 if is_quorum_of(&self.members.voters)
@@ -94,8 +95,8 @@ impl RaftNode {
         (raft.state == StateRole::Leader).then_some(index)
     }
 
-    /// Replies immediately, even if the disk hangs. That is safe because the in-memory term is at least as high as the
-    /// term of any vote cast.
+    /// Replies to a read index request immediately, even if the disk hangs. That is safe because the in-memory term is
+    /// at least as high as the term of any vote cast.
     pub(super) fn on_read_index(&mut self, from: ReplicaId, round: u64) {
         let term = self.raw.raft.term;
         if term > 0 {

@@ -44,7 +44,8 @@ impl RaftNode {
         }
         let replies = std::mem::take(&mut self.raw.raft.msgs);
         if self.raw.has_ready() {
-            // The replies may depend on this `Ready` too, for example on a new term.
+            // Leave the replies with the crate, because they may depend on the pending `Ready`, for example on a new
+            // term in it.
             self.raw.raft.msgs = replies;
             return;
         }
@@ -138,7 +139,7 @@ impl RaftNode {
         while self.proposals.front().is_some_and(|proposal| proposal.index <= snapshot.index) {
             let Some(proposal) = self.proposals.pop_front() else { break };
             let context = proposal.context;
-            // The snapshot may or may not contain this command.
+            // The proposal's outcome is unknown, because the snapshot may or may not contain its command.
             self.outputs.push_back(Output::Dropped { context, is_lost: false });
         }
         self.members = snapshot.members.clone();
@@ -168,7 +169,8 @@ impl RaftNode {
                     self.outputs.push_back(Output::Members { index, context, members });
                 }
                 Payload::Noop => {
-                    // The crate replaces a rejected membership change with an empty entry.
+                    // If this empty entry was one of our proposals, it was a membership change that the crate rejected
+                    // and replaced. Report the proposal as lost.
                     self.outputs
                         .extend(context.map(|context| Output::Dropped { context, is_lost: true }));
                 }
@@ -178,7 +180,7 @@ impl RaftNode {
     }
 
     fn apply_members(&mut self, changes: &[MemberChange]) {
-        // Every member reaches the same result, even when the change is invalid.
+        // An invalid change can safely be skipped, because every member reaches the same result.
         let Ok(state) = self.raw.apply_conf_change(&convert::changes_to_crate(changes)) else {
             return;
         };
@@ -186,7 +188,8 @@ impl RaftNode {
         // A snapshot that is already on offer has the old membership, so a newly added member would reject it.
         self.raw.mut_store().offer(None);
         if self.raw.raft.state == StateRole::Leader && !self.members.is_voter(self.config.id) {
-            // An earlier leader proposed this change. A non-voter cannot remain leader.
+            // This leader has lost its vote through a change that an earlier leader proposed. Step down, because a
+            // non-voter cannot remain leader.
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, raft::INVALID_ID);
         }
@@ -219,7 +222,7 @@ impl RaftNode {
         }
     }
 
-    /// Reports a change of role, leader or term, and draws a new election timeout for it.
+    /// Reports a change of role, leader or term, and draws a new election timeout for the new status.
     fn update_status(&mut self) {
         let raft = &self.raw.raft;
         let (term, state) = (raft.term, raft.state);

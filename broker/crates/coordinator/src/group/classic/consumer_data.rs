@@ -1,4 +1,5 @@
-//! Decodes the opaque member data of groups with the `consumer` protocol type. No rebalance depends on it.
+//! Decodes the opaque member data of groups with the `consumer` protocol type. No rebalance depends on the decoded
+//! data.
 //!
 //! All versions share the same prefix, and later fields are skipped. Numbers are big-endian, and strings have an i16
 //! length prefix.
@@ -22,14 +23,14 @@ pub struct Assigned<'a> {
     pub index: u32,
 }
 
-/// Returns `None` if the bytes are not a valid subscription.
+/// Decodes the topics of a subscription. Returns `None` if the bytes are not a valid subscription.
 pub fn subscribed_topics(mut bytes: &[u8]) -> Option<Vec<&str>> {
     take::<2>(&mut bytes)?;
     let count = number(&mut bytes).filter(|count| *count as usize <= ITEMS_MAX)?;
     (0..count).map(|_| text(&mut bytes)).collect()
 }
 
-/// Returns `None` if the bytes are not a valid assignment.
+/// Decodes the partitions of an assignment. Returns `None` if the bytes are not a valid assignment.
 pub fn assigned_partitions(mut bytes: &[u8]) -> Option<Vec<Assigned<'_>>> {
     take::<2>(&mut bytes)?;
     let mut partitions = Vec::new();

@@ -1,5 +1,5 @@
-//! Describes a classic group, both in Kafka's terms for Kafka tools and in our own for the command line, health checks
-//! and console.
+//! Describes a classic group, in Kafka's terms for Kafka tools, and in Corelog's terms for the command line, health
+//! checks and console.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,8 @@ use super::{Classic, Member, Phase};
 use crate::group::state::Group;
 use crate::group::{Context, topics};
 
-/// A cache of a classic group's decoded assignments. Without it, every page of offsets would decode all of them again.
+/// A cache of a classic group's decoded assignments. Without the cache, every page of offsets would decode all
+/// assignments again.
 #[derive(Debug)]
 pub(super) struct Owners {
     metadata_version: u64,
@@ -63,7 +64,7 @@ impl Group {
 }
 
 impl Classic {
-    /// Empty unless the group is classic.
+    /// The group's protocol type, which is empty unless the group is classic.
     pub fn protocol_type(&self) -> &str {
         &self.protocol_type
     }
@@ -85,7 +86,8 @@ impl Classic {
         }
     }
 
-    /// A rebalance is stuck if it lasts longer than a dead member could hold it up.
+    /// Returns the group's state. A rebalance counts as stuck once it has lasted longer than the longest session
+    /// timeout, because a dead member cannot hold it up for that long.
     pub fn state(&self, cx: &Context<'_>) -> GroupState {
         let Some(since) = self.unstable_since else {
             return if self.has_members() { GroupState::Stable } else { GroupState::Empty };
@@ -165,7 +167,8 @@ impl Classic {
         let mut ids = BTreeSet::new();
         let mut previous = Vec::new();
         for names in self.members.values().filter_map(|member| self.topics_of(member)) {
-            // Most members list the same topic names, and comparing the names is far cheaper than looking them up.
+            // Skip the lookups if this member lists the same topic names as the previous one. Most members do, and
+            // comparing the names is far cheaper than looking them up.
             if names != previous {
                 let existing = names
                     .iter()
@@ -190,7 +193,7 @@ impl Classic {
         owners
     }
 
-    /// Prepares [`Self::owners_from`].
+    /// Decodes and caches the assignments for [`Self::owners_from`].
     pub fn decode_owners(&mut self, metadata: &State) {
         let metadata_version = metadata.version();
         if self.owners.as_ref().is_none_or(|owners| owners.metadata_version != metadata_version) {
@@ -209,7 +212,8 @@ impl Classic {
         self.owners = None;
     }
 
-    /// A member subscribes to the same topics in all its protocols.
+    /// Returns a member's topics. Only its first protocol is read, because a member subscribes to the same topics in
+    /// all its protocols.
     fn topics_of<'a>(&self, member: &'a Member) -> Option<Vec<&'a str>> {
         let protocol =
             member.profile.protocols.first().filter(|_| self.protocol_type == CONSUMER)?;

@@ -21,7 +21,8 @@ use super::{Classic, ClassicHandler, Member, Phase};
 use crate::group::record::Record;
 
 const FORMAT: u8 = 1;
-/// Leaves space for the record's other fields within the journal's record size limit.
+/// Maximum size of one part of the serialized state. It leaves space for the record's other fields within the journal's
+/// record size limit.
 const PART_BYTES_MAX: usize = 12 << 10;
 
 /// One change to a classic group.
@@ -29,7 +30,7 @@ const PART_BYTES_MAX: usize = 12 << 10;
 pub enum ClassicRecord {
     /// The bytes starting at `position` of a serialized state whose total size is `image_bytes`.
     ImagePart { position: u32, image_bytes: u32, bytes: Box<[u8]> },
-    /// The remaining members must rejoin.
+    /// This member was removed, so the remaining members must rejoin.
     MemberRemoved(Arc<str>),
 }
 

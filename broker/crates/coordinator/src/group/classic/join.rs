@@ -1,5 +1,5 @@
-//! Handles a client joining a classic group, whether for the first time, to rejoin in a rebalance, or to replace the
-//! previous member with its instance id.
+//! Handles a client's request to join a classic group. The client may be joining for the first time, rejoining in a
+//! rebalance, or replacing an earlier member that has the same instance id.
 
 use std::sync::Arc;
 
@@ -174,8 +174,8 @@ impl ClassicHandler<'_> {
 }
 
 impl Classic {
-    /// Whether the client offers a protocol that all members offer. This check ensures that the members always have one
-    /// in common.
+    /// Whether the client offers a protocol that all members offer. This check ensures that the members always have a
+    /// protocol in common.
     fn is_compatible(&self, join: &Join) -> bool {
         let has_same_type = !self.has_members() || join.protocol_type == self.protocol_type;
         let mut offered = join.profile.protocols.iter();
@@ -188,7 +188,8 @@ impl Classic {
         self.members.values().all(|member| member.profile.metadata(protocol).is_some())
     }
 
-    /// Chooses the protocol. Each member votes for its favorite among the common ones, and the leader's order breaks a tie.
+    /// Chooses the group's protocol. Each member votes for its favorite among the protocols that all members offer, and
+    /// the leader's order of preference breaks a tie.
     pub(super) fn vote(&self) -> String {
         let Some(leader) = self.members.get(&self.leader) else { return String::new() };
         let offered = leader.profile.protocols.iter().map(|protocol| &*protocol.name);

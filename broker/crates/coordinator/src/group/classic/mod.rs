@@ -47,14 +47,16 @@ use super::handler::GroupHandler;
 use super::state::Group;
 use super::{Context, Journal};
 
-/// Heap usage estimates in bytes, including map nodes. The first excludes the member's profile and assignment.
+/// Estimated heap bytes of a member and of a reserved id, including map nodes. The estimate for a member excludes its
+/// profile and assignment.
 const MEMBER_BYTES: usize = 768;
 const RESERVED_ID_BYTES: usize = 320;
 
-/// The classic part of a group. It has no members while the coordinator assigns the group's partitions.
+/// The part of a group's state that belongs to the classic protocol. This part has no members while the group uses
+/// server-side assignment.
 #[derive(Debug, Default)]
 pub struct Classic {
-    /// Kept after the last member leaves. Empty if the group is not classic.
+    /// The members' protocol type, which is kept after the last member leaves. Empty if the group is not classic.
     protocol_type: String,
     /// The latest generation that has begun, with its protocol and its leader.
     generation: i32,
@@ -64,7 +66,7 @@ pub struct Classic {
     members: BTreeMap<Arc<str>, Member>,
     /// Member ids that clients have been given but have not joined with yet, each with its expiry time.
     reserved_ids: BTreeMap<Arc<str>, Monotonic>,
-    /// When the group was last stable or empty. `None` while it is stable or empty.
+    /// The time at which the group stopped being stable or empty. `None` while the group is stable or empty.
     unstable_since: Option<Monotonic>,
     /// A lower bound on all deadlines, or `None` if the group has none.
     deadline_min: Option<Monotonic>,
@@ -77,7 +79,7 @@ pub struct Classic {
     /// The size of the latest assignments. A rebalance drops the assignments but keeps this space reserved for the next
     /// ones.
     assignments_bytes: usize,
-    /// Set while a tool is paging through the group's offsets.
+    /// A cache of each partition's owner, kept while a tool is paging through the group's offsets.
     owners: Option<Owners>,
 }
 
@@ -95,8 +97,8 @@ enum Phase {
         deadline: Monotonic,
     },
     /// The rebalance timeout passed without any member joining, and only static members are left. Their sessions are no
-    /// longer renewed. Replay also uses this variant for any phase that waits for joins, because it has no deadlines to
-    /// put in the other variants yet.
+    /// longer renewed. Replay also uses this variant for any phase that waits for joins, because the other variants
+    /// need deadlines, which are not known during replay.
     Overdue,
     /// A generation has begun and is waiting for its leader's assignments.
     Completing,
@@ -106,10 +108,12 @@ enum Phase {
 #[derive(Debug)]
 struct Member {
     profile: MemberProfile,
-    /// Empty from the start of a generation until its leader sends the assignments.
+    /// The member's assignment. It is empty from the start of a generation until the group leader sends the
+    /// assignments.
     assignment: Opaque,
     step: Step,
-    /// Does not apply while the member has a parked request, because its connection cannot carry heartbeats then.
+    /// The time at which the member's session expires. This deadline is ignored while the member has a parked request,
+    /// because its connection cannot carry heartbeats then.
     session_deadline: Monotonic,
     /// The member is not in any generation yet, and therefore not in the serialized state.
     is_new: bool,
@@ -120,11 +124,12 @@ struct Member {
 enum Step {
     /// The member is working, or has yet to rejoin.
     Working,
-    /// Parked until the phase ends, which has a deadline.
+    /// The member's join request is parked until the current phase ends. The phase has its own deadline.
     Joining(Caller),
     /// The member is removed unless it asks for its assignment in time, even if it sends heartbeats.
     MustSync { deadline: Monotonic },
-    /// Parked until the leader assigns, or misses its own deadline.
+    /// The member's sync request is parked until the group leader sends the assignments or misses its deadline for
+    /// doing so.
     Syncing(Caller),
 }
 
@@ -164,7 +169,7 @@ impl Classic {
         members_bytes + reserved_bytes + owners_bytes + self.partial_image.len()
     }
 
-    /// When [`ClassicHandler::expire`] may have work.
+    /// The earliest time at which [`ClassicHandler::expire`] may have work to do.
     pub fn deadline_min(&self) -> Option<Monotonic> {
         self.deadline_min
     }
@@ -184,7 +189,7 @@ impl Classic {
         self.members.values().filter_map(|member| member.step.caller())
     }
 
-    /// Finds a member. If an instance id is given, the member must be that instance's latest.
+    /// Finds a member. If an instance id is given, the member must be the latest one that joined with that instance id.
     fn find(&self, name: &MemberName) -> Result<Arc<str>, ClassicError> {
         if let Some((id, member)) = self.members.get_key_value(&*name.id)
             && (name.instance.is_none() || name.instance == member.profile.instance)

@@ -10,7 +10,8 @@ use corelog_api::kafka_group::classic::{
 use super::{Answer, Classic, ClassicHandler, Phase, Step};
 use crate::group::setbacks::Removal;
 
-/// Limit on the total size of all members' assignments. Unlike subscriptions, they list each partition only once.
+/// Limit on the total size of all members' assignments. Unlike subscriptions, the assignments list each partition only
+/// once.
 const ASSIGNMENTS_BYTES_MAX: usize = 4 << 20;
 /// The size of an assignment of about 40 partitions.
 const SMALL_ASSIGNMENT_BYTES: usize = 192;
@@ -101,7 +102,7 @@ impl ClassicHandler<'_> {
     }
 
     /// Checks that a member may commit offsets. Any partition is allowed, because the coordinator cannot know the
-    /// owners. A member may still commit while the group waits for it to rejoin.
+    /// owners. A member may still commit while the group waits for the member to rejoin.
     pub fn admit_commit(&mut self, membership: &Membership) -> Result<(), ClassicError> {
         let id = self.group.classic.check_membership(membership)?;
         if self.group.classic.phase == Phase::Completing {
@@ -115,8 +116,8 @@ impl ClassicHandler<'_> {
         let classic = &mut self.group.classic;
         if classic.phase != Phase::Overdue {
             let member = classic.member(id);
-            // Never move the deadline earlier. After a failover it includes a grace period, so a plain renewal could
-            // shorten it, and `deadline_min` would no longer be a lower bound.
+            // Never move the deadline earlier. After a failover the deadline includes a grace period, so a plain
+            // renewal could bring it forward, and `deadline_min` would no longer be a lower bound.
             let renewed = self.cx.now.monotonic + member.session_timeout();
             member.session_deadline = member.session_deadline.max(renewed);
         }

@@ -32,7 +32,7 @@ pub struct Segment {
     pub file_bytes: u64,
     pub live_bytes: u64,
     pub condition: Condition,
-    /// `None` if the file is not part of the log.
+    /// The segment's header and related facts. `None` if the file is not part of the log.
     pub valid: Option<ValidSegment>,
 }
 
@@ -75,7 +75,8 @@ impl Segment {
     /// later segments prove the log to be durable.
     ///
     /// A torn write group can contain old record values in place of its entries (I34). The entries of a write group
-    /// whose digest cannot be verified are therefore visited last, and only if it turns out to have been durable.
+    /// whose digest cannot be verified are therefore visited last, and only if the write group turns out to have been
+    /// durable.
     pub fn scan(
         &self,
         header: &SegmentHeader,
@@ -135,7 +136,7 @@ impl Condition {
     }
 }
 
-/// Where a lane's files are, and who they should belong to.
+/// The location of a lane's files, and the identity that the files are expected to have.
 pub struct LaneFiles<'a> {
     pub directory: &'a Path,
     pub lane: LaneId,
@@ -153,7 +154,7 @@ pub struct Usage {
 
 #[derive(Debug, Default)]
 pub struct Lane {
-    /// Oldest first.
+    /// The lane's segments, oldest first.
     pub segments: Vec<Segment>,
     pub partitions: BTreeMap<PartitionId, Usage>,
     /// Records of the metadata's Raft group. Only lane 0 has them.
@@ -174,7 +175,7 @@ pub struct Lane {
 }
 
 impl Lane {
-    /// `metadata` determines which partitions are deleted.
+    /// Reads a lane's files. `metadata` determines which partitions are deleted.
     pub fn read(files: &LaneFiles<'_>, manifest: &Manifest, metadata: &State) -> io::Result<Self> {
         let mut lane = Self { superseded_from: Lsn(u64::MAX), ..Self::default() };
         let mut rewrites = 0;

@@ -78,7 +78,7 @@ impl Inspection {
                 }),
             );
         }
-        // The metadata comes first.
+        // Sort by lane id, so that the metadata lane is read first.
         lanes.sort_by_key(|files| files.lane);
         lanes.retain(|files| files.lane != LaneId::METADATA || recovered.is_none());
         let mut inspection =
@@ -106,7 +106,7 @@ impl Inspection {
                 let reason = "the file is missing or unreadable, so lost segments may go unnoticed";
                 inspection.add_damaged(manifest_path(&files), Condition::Damaged(reason.into()));
             }
-            // A single-replica lane does not use any vote that it may have had.
+            // Skip the check for a single-replica lane, because it does not use its vote file even if it has one.
             if inspection.metadata.lane(id).is_none_or(LaneRecord::is_replicated) {
                 inspection.check_vote(&files, &manifest, &lane);
             }
@@ -160,7 +160,7 @@ impl Inspection {
             .is_some_and(|(lane, broker)| !lane.placement(broker).is_some_and(is_here))
     }
 
-    /// As much of the metadata as could be read, including commands that may not have been committed.
+    /// Returns as much of the metadata as could be read, including commands that may not have been committed.
     pub(crate) fn metadata(&self) -> &State {
         &self.metadata
     }

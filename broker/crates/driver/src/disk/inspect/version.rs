@@ -16,7 +16,7 @@ use crate::config::ConfigError;
 use crate::disk::directories::{self, Listed};
 use crate::disk::recover;
 
-/// Checks the locked directories of one broker. Missing or unreadable metadata passes, since the
+/// Checks the locked directories of one broker. The check passes if the metadata is missing or unreadable, because
 /// later steps report or repair it.
 pub(crate) fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Result<(), StartError> {
     let Some((path, state)) = find_metadata(paths)? else { return Ok(()) };
@@ -62,7 +62,8 @@ fn find_metadata(paths: &[PathBuf]) -> Result<Option<(PathBuf, State)>, StartErr
     }))
 }
 
-/// Includes commands that are not known to be committed, because the upgrade may be the last of them.
+/// Reads the metadata, including commands that are not known to be committed, because the last of those commands may be
+/// the cluster upgrade.
 fn read_metadata(files: &LaneFiles<'_>) -> Option<State> {
     if let Some(recovered) = recover::read_any_metadata(files.directory).ok()? {
         return Some(recovered);

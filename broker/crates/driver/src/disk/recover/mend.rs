@@ -40,7 +40,7 @@ pub(super) fn mend(
     let mut homes = Vec::new();
     for lane in local_lanes(survivors, plan)? {
         let mut log = match lane.open() {
-            // The broker will not serve this lane either.
+            // Skip the unreadable lane, because the broker will not serve it either.
             Err(OfflineError::Unreadable) if lane.config.accepts_lost_files => continue,
             opened => opened.map_err(|error| lane.failed(&error))?,
         };

@@ -24,8 +24,8 @@ use crate::broker::random_u128;
 use crate::disk::identity;
 
 const READ_BYTES: u32 = 1 << 20;
-/// The log's clock advances only while the log is waiting with no request outstanding. After this much of that time, it
-/// is considered stuck.
+/// How long the log may wait with no request outstanding before it is considered stuck. The log's clock advances only
+/// during such waits.
 const WAIT_MAX: Nanos = Nanos::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]

@@ -1,8 +1,8 @@
 //! Plans the new cluster from a set of surveys. The plan depends on nothing else, so every host computes the same one.
 //!
 //! The newest metadata is kept. Each lane stays on the survivor with the most up-to-date intact log, by Raft's
-//! comparison rule, and that log contains every committed entry of the other intact ones. A damaged log is kept only if
-//! no intact one exists.
+//! comparison rule, and that log contains every committed entry of the other intact logs. A damaged log is kept only if
+//! no intact log exists.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -20,9 +20,9 @@ const NAMES_MAX: usize = 20;
 /// The new cluster's members, metadata and lane placement. `Display` reports the losses to the operator.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// Sorted by old broker number. The new numbers count from 1.
+    /// The surveys, sorted by old broker number. The brokers get new numbers in this order, starting at 1.
     surveys: Vec<Survey>,
-    /// In lane order.
+    /// The placement of each lane, in lane order.
     choices: Vec<Choice>,
     metadata: State,
     /// The first partition id that no survivor's metadata knows. The lanes may still contain partitions with this id or
@@ -35,7 +35,7 @@ pub(super) struct Plan {
 struct Choice {
     lane: LaneId,
     replica: LaneReplica,
-    /// `None` if no survivor has the lane, in which case it starts empty.
+    /// The chosen replica. `None` if no survivor has the lane, in which case the lane starts empty.
     copy: Option<LaneCopy>,
 }
 
@@ -65,7 +65,7 @@ impl Plan {
             choices.extend(choose(&surveys, lane.id, &choices));
         }
 
-        // A standalone broker is not registered.
+        // A sole survivor becomes a standalone broker, which is not registered in the metadata.
         let record = |(number, survey): (u32, &Survey)| {
             let (directories, version) = (survey.directories[..].into(), old.settings().version);
             BrokerRecord::awaited(BrokerId(number), survey.incarnation, directories, version)
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn each_lane_keeps_its_newest_log_and_a_missing_one_is_reported() {
-        // Broker 2 has a longer tail in lane 1, but from an epoch that ended without that tail.
+        // Broker 2 has a longer log in lane 1, but its extra entries are from an epoch that ended without them.
         let second = survey(2, &[(1, 3, 90), (2, 3, 10)]);
         let mut fifth = survey(5, &[(1, 4, 50), (2, 3, 9), (3, 1, 1)]);
         fifth.metadata.apply(&Command::Upgrade { version: 2 });

@@ -17,17 +17,18 @@ const FORMAT: u8 = 1;
 /// The metadata of one survivor, and the ends of its logs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Survey {
-    /// Random. The new cluster's id is the sum of all nonces, so hosts agree on it only if they have the same surveys.
+    /// A random number. The new cluster's id is the sum of all nonces, so hosts agree on the id only if they have the
+    /// same surveys.
     pub(super) nonce: u128,
     /// The old cluster's id, and the survivor's number in it.
     pub(super) cluster: u128,
     pub(super) number: BrokerId,
     pub(super) incarnation: Incarnation,
-    /// Sorted, and never empty.
+    /// The survivor's directory numbers. The list is sorted and never empty.
     pub(super) directories: Vec<DirectoryId>,
     pub(super) metadata_directory: DirectoryId,
     pub(super) metadata: State,
-    /// An upper bound on the partition ids in its lanes.
+    /// An upper bound on the partition ids in the survivor's lanes.
     pub(super) partition_end: PartitionId,
     pub(super) lanes: Vec<LaneCopy>,
 }

@@ -162,8 +162,8 @@ impl Survivor {
         }
         identity.in_use = named;
 
-        // An earlier run may have replaced the metadata and appended to the lanes. Its stored survey
-        // keeps the plan the same.
+        // An earlier run may have replaced the metadata and appended to the lanes. Reusing the survey that the earlier
+        // run stored keeps the plan the same.
         let mut survey = survey_of(&identity, &inspection);
         let stored = holder.join(SURVEY_FILE);
         if is_pending(&holder) && stored.exists() {

@@ -18,15 +18,17 @@ use crate::net::accept::Protocol;
 use crate::net::connections::{Connection, Received, Stream};
 use crate::net::tls::CIPHERTEXT_BYTES;
 
-// The bits of an input's first byte. Its second byte is the size of the pieces in which the rest is sent.
+// These flags are the bits of an input's first byte. The second byte is the size of the pieces in which the rest of the
+// input is sent.
 const KAFKA: u8 = 1;
 const ALLOWS_PLAINTEXT: u8 = 2;
 /// The peer completes a real handshake and encrypts each piece, because no fuzzer could get that far by guessing.
 const ENCRYPTED: u8 = 4;
-/// With [`ENCRYPTED`]: only the first piece is encrypted, and the others are sent as they are.
+/// When combined with [`ENCRYPTED`], only the first piece is encrypted, and the other pieces are sent as they are.
 const THEN_RAW: u8 = 8;
 
-/// The socket's buffer must take all pieces of an input, even if the gate has stopped reading.
+/// The most pieces in one input. The socket's buffer must be able to hold them all, even if the gate has stopped
+/// reading.
 const PIECES_MAX: usize = 64;
 const INPUT_BYTES_MAX: usize = 48 << 10;
 

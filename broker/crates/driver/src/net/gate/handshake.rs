@@ -115,7 +115,7 @@ impl Wire {
         }
     }
 
-    /// Lets `session` send what it has, and then process one record. Sends the alert if that fails.
+    /// Sends the pending output of `session`, and then lets it process one record. If that fails, sends the TLS alert.
     fn exchange(&mut self, session: &mut Session) -> io::Result<()> {
         self.send(session)?;
         let result = self.next_record(|record| process_record(session, record).map(drop));
@@ -169,7 +169,7 @@ pub struct Inbound {
     protocol: Protocol,
     allows_plaintext: bool,
     state: State,
-    /// The bytes of the preamble so far.
+    /// The bytes of the preamble that have been received so far.
     preamble: Vec<u8>,
 }
 
@@ -178,7 +178,7 @@ enum State {
     PlainPreamble,
     ClientHello(Box<Acceptor>),
     Handshake(Box<Secured>),
-    /// `secured` is `None` without TLS.
+    /// The handshake has succeeded. `secured` is `None` if the connection does not use TLS.
     Complete {
         secured: Option<Box<Secured>>,
         shard: Option<ShardId>,
@@ -264,8 +264,8 @@ impl Inbound {
         Ok(())
     }
 
-    /// Reads one record of the ClientHello. The protocols that it offers determine our certificate and the CA that
-    /// verifies the peer's.
+    /// Reads one record of the ClientHello. The protocols that the ClientHello offers determine which certificate we
+    /// present and which CA verifies the peer's certificate.
     fn read_client_hello(&mut self, keyring: &Keyring) -> io::Result<()> {
         let State::ClientHello(acceptor) = &mut self.state else { return Ok(()) };
         self.wire.next_record(|mut record| {
@@ -359,7 +359,7 @@ impl Inbound {
     }
 }
 
-/// Returns the shard that a preamble names, or `None` if `bytes` may still become one.
+/// Returns the shard that a preamble names, or `None` if `bytes` is only the start of a preamble.
 fn named_shard(bytes: &[u8]) -> io::Result<Option<ShardId>> {
     // A wrong first byte identifies another protocol, which may never send 16 bytes.
     if !PREAMBLE_MAGIC.starts_with(&bytes[..bytes.len().min(PREAMBLE_MAGIC.len())]) {
@@ -378,7 +378,7 @@ fn named_shard(bytes: &[u8]) -> io::Result<Option<ShardId>> {
 pub struct Outbound {
     wire: Wire,
     dial: Dial,
-    /// `None` until the job first runs, because building the ClientHello is expensive too.
+    /// The TLS session. It is `None` until the job first runs, because even building the ClientHello is expensive.
     secured: Option<Box<Secured>>,
     failure: Option<Rejection>,
 }

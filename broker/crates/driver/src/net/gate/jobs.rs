@@ -64,13 +64,13 @@ impl Work {
     }
 }
 
-/// All unfinished jobs. Each ends with exactly one result for its shard, except for a rejected connection.
+/// All unfinished jobs. Each job ends with exactly one result for its shard, except for a rejected connection.
 pub struct Jobs {
     config: GateConfig,
     keyring: Arc<Keyring>,
     shards: Vec<ShardHandle>,
     epoll: OwnedFd,
-    /// Numbers are never reused.
+    /// The jobs by number. Numbers are never reused.
     jobs: BTreeMap<u64, Job>,
     next_number: u64,
     by_source: BySource,
@@ -86,7 +86,7 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// `wake` becomes readable when [`Self::wait`] must return.
+    /// Creates an empty set of jobs. `wake` becomes readable when [`Self::wait`] must return.
     pub fn new(
         config: GateConfig,
         keyring: Arc<Keyring>,
@@ -148,7 +148,8 @@ impl Jobs {
         self.jobs.insert(number, job);
         self.by_source.insert(source, number);
         self.turns.push(source, number);
-        // Dials are never dropped and do not count against the limit for clients, because each shard bounds its own.
+        // Dials are never dropped and do not count against the limit for clients, because each shard limits its own
+        // dials.
         if self.jobs.len() - self.by_source.count(Source::Dials) > self.config.jobs_max
             && let Some(oldest) = self.by_source.oldest_of_the_largest(self.turns.broker_hosts())
             && let Some(job) = self.remove(oldest)

@@ -55,7 +55,7 @@ const ARRIVALS_MAX: usize = 64;
 /// Settings of the gate.
 #[derive(Clone, Copy, Debug)]
 pub struct GateConfig {
-    /// [`JOBS_MAX`], or less on a host with few descriptors.
+    /// The most concurrent jobs. This is [`JOBS_MAX`], or less on a host with few descriptors.
     pub jobs_max: usize,
     /// The handshake timeout for an accepted connection.
     pub time_max: Duration,
@@ -66,7 +66,8 @@ pub struct GateConfig {
 }
 
 impl GateConfig {
-    /// `descriptors` is how many the process can spare for connections that are not on a shard yet.
+    /// `descriptors` is the number of file descriptors that the process can spare for connections that are not on a
+    /// shard yet.
     pub fn new(config: &Config, descriptors: usize) -> Self {
         Self {
             jobs_max: JOBS_MAX.min(descriptors),
@@ -112,7 +113,7 @@ struct Inbox {
 }
 
 impl GateHandle {
-    /// Returns a handle for shard 0, and its other side.
+    /// Returns a handle for shard 0, and the inbox that receives its messages.
     fn new() -> io::Result<(Self, Inbox)> {
         let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let (arrivals, arrival_receiver) = mpsc::sync_channel(ARRIVALS_MAX);
@@ -128,7 +129,7 @@ impl GateHandle {
     /// Submits an accepted connection for its handshake.
     ///
     /// # Errors
-    /// Returns the arrival if the gate has not taken the earlier ones yet.
+    /// Returns the arrival if the gate has not taken the earlier arrivals yet.
     pub fn accept(&self, arrival: Arrival) -> Result<(), Arrival> {
         if let Err(TrySendError::Full((_, arrival))) = self.arrivals.try_send((self.shard, arrival))
         {

@@ -14,7 +14,7 @@ const BURST: Duration = Duration::from_millis(50);
 /// A token bucket of CPU time that allows a quarter of a core. Several threads may share one.
 #[derive(Debug)]
 pub struct Pace {
-    /// The time at which all work so far is paid for.
+    /// The time by which the token bucket will have earned back the CPU time of all work so far.
     paid_at: Mutex<Instant>,
 }
 
@@ -25,8 +25,8 @@ impl Default for Pace {
 }
 
 impl Pace {
-    /// Runs `work` and charges the CPU time that it uses. Before that, it sleeps if the share is used up, and otherwise
-    /// yields to any shard on the same core.
+    /// Runs `work` and charges the CPU time that it uses. Before running `work`, the thread sleeps if its CPU share is
+    /// used up, and otherwise yields to any shard on the same core.
     pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         match self.pause(Instant::now()) {
             Duration::ZERO => std::thread::yield_now(),
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn work_of_all_threads_is_charged_to_their_shared_bucket() {
         let (start, job) = (Instant::now(), Duration::from_millis(5));
-        // The bucket starts with a debt that is too small for a pause.
+        // The token bucket starts with a debt, but the debt is too small to cause a pause.
         let pace = Pace { paid_at: Mutex::new(start + BURST) };
         let spin = || {
             let end = cpu_time_ns() + job.as_nanos() as u64;

@@ -7,18 +7,19 @@ use corelog_keys::random_bytes;
 use corelog_protocol::scram::Verifier;
 use corelog_protocol::secret::{ExposeSecret, Secret};
 
-/// The most passwords that are cached. Beyond this, a new one replaces the oldest.
+/// The most passwords that are cached. At the limit, a new password replaces the oldest.
 const PASSWORDS_MAX: usize = 4_096;
 
 /// A keyed hash of a password and of the verifier that it matches.
 type Fingerprint = [u8; 32];
 
-/// The successful checks. Entries never go stale, because each check supplies the user's current verifiers.
+/// A cache of successful password checks. Entries never go stale, because each check supplies the user's current
+/// verifiers.
 pub struct KnownPasswords {
-    /// Random per process, so that lookup timing reveals nothing about a password.
+    /// The hash key. It is random for each process, so that lookup timing reveals nothing about a password.
     key: Secret,
     known: HashSet<Fingerprint>,
-    /// The same entries, oldest first.
+    /// The cached fingerprints, oldest first.
     order: VecDeque<Fingerprint>,
 }
 

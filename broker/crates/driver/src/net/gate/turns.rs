@@ -6,12 +6,12 @@ use std::net::IpAddr;
 
 use corelog_api::address::Network;
 
-/// The most broker hosts that are remembered. Beyond this, a new one replaces another.
+/// The most broker hosts that are remembered. At the limit, a new host replaces a known one.
 const BROKER_HOSTS_MAX: usize = 1024;
 
-/// When the gate is full, it drops a job of the address that has the most. This many jobs from a broker's host are not
-/// counted for that. A broker opens many links at once, so it would otherwise lose its jobs during a flood from many
-/// addresses.
+/// When the gate is full, it drops a job from the address that has the most jobs. That comparison ignores this many
+/// jobs from each broker's host. A broker opens many links at once, so it would otherwise lose its jobs during a flood
+/// from many addresses.
 const BROKER_ITEMS_FREE: usize = 128;
 
 /// The party that work is accounted to.
@@ -57,7 +57,8 @@ impl BySource {
         self.0.get(&source).map_or(0, BTreeSet::len)
     }
 
-    /// The oldest item of the address that has the most items. If several addresses tie, the oldest item among them.
+    /// The oldest item of the address that has the most items. If several addresses tie, returns the oldest item among
+    /// them.
     pub fn oldest_of_the_largest(&self, broker_hosts: &BTreeSet<Source>) -> Option<u64> {
         let addresses = self.0.iter().filter(|(source, _)| **source != Source::Dials);
         let ranked = addresses.filter_map(|(source, numbers)| {

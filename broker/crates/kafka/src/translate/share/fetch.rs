@@ -40,7 +40,7 @@ const PARTITIONS_PER_ROUND_MAX: u32 = 8;
 /// Every request waits at least this long, because watches take effect only while a request waits. Without any wait, a
 /// session would never check an empty partition again.
 const WAIT_MS_MIN: i32 = 1;
-/// Brokers clamp this to their maximum watch duration.
+/// The requested duration of a watch. Brokers clamp it to their maximum watch duration.
 const WATCH_MS: u32 = u32::MAX;
 /// Estimated heap bytes of a request's state per partition, including its part of the response.
 const PARTITION_BYTES: usize = 256;
@@ -61,8 +61,8 @@ struct SessionRequest<'a> {
     session: ShareSession,
     group: String,
     worker: u64,
-    /// The client's size limit for the records in the response. It matters only below 1 MiB, where a sub-fetch covers
-    /// one partition.
+    /// The client's size limit for the records in the response. The limit matters only if it is below 1 MiB, in which
+    /// case a sub-fetch covers one partition.
     bytes_max: u32,
     /// Whether the request closes the session, which releases its leases in all partitions.
     is_closing: bool,
@@ -453,7 +453,7 @@ impl<'a> SessionRequest<'a> {
         let is_stuck = match &result {
             Ok(reply) => {
                 self.session.lock().on_fetched(self.broker.now().monotonic, fetch, reply);
-                // The available record is isolated, or is slow to read.
+                // The queue has a record but did not return it, because the record is isolated or is slow to read.
                 fetch.records_max > 0 && reply.records.is_empty() && reply.more
             }
             Err(refusal) => {

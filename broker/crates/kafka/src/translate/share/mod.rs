@@ -27,7 +27,7 @@ pub(super) use offsets::{
 use super::coordinator::GroupFailure;
 use crate::{Broker, KafkaError};
 
-/// Checks the client's permission, then the name.
+/// Checks the client's permission on the group first, and then that the group name is valid.
 fn check_group(broker: &Broker, operation: Operation, group: &str) -> Result<(), GroupFailure> {
     broker.require_group(operation, group)?;
     match is_queue_name(group) {

@@ -33,7 +33,7 @@ const NO_QUEUE: i64 = -1;
 /// Estimated heap bytes of one partition's response, including an error message.
 const ANSWER_BYTES: usize = 256;
 
-/// Returns the group's topics as they are after the request.
+/// Sends a share request to the coordinator, and returns the topics that the group has afterwards.
 async fn ask_for_topics(
     broker: &Broker,
     group: &str,
@@ -90,7 +90,8 @@ pub async fn describe_share_group_offsets(
     DescribeShareGroupOffsetsResponse { groups, ..Default::default() }
 }
 
-/// A queue that no share consumer has used is described too, if the request names its topic.
+/// Describes the offsets of a group's queues. A queue that no share consumer has used is described too, if the request
+/// names its topic.
 async fn describe_group(
     broker: &Broker,
     asked: &DescribeShareGroupOffsetsRequestGroup,
@@ -217,7 +218,7 @@ async fn restart_queues(
     asked: &AlterShareGroupOffsetsRequestTopic,
 ) -> AlterShareGroupOffsetsResponseTopic {
     broker.reserve(asked.partitions.len() * ANSWER_BYTES).await;
-    // The partitions that the request does not name start where the group's config says.
+    // In partitions that the request does not name, the queue starts at the position given by the group's config.
     let settings = match topic {
         Ok(topic) => ensure_queues(broker, group, topic).await.map_err(partition_failure),
         Err(failure) => Err(failure),
@@ -317,7 +318,8 @@ pub async fn delete_all_queues(broker: &Broker, group: &str) -> Result<(), Group
     Ok(())
 }
 
-/// Deletes the group's queue in all partitions of a topic, so that a later one starts where the group's config says.
+/// Deletes the group's queue in all partitions of a topic, so that a recreated queue starts at the position given by
+/// the group's config.
 async fn delete_queues(broker: &Broker, group: &str, topic: &Topic) -> Result<(), GroupFailure> {
     let mut deletions = topic.partitions().map(|(partition, _)| {
         QueueRequest::Delete(QueueDelete { partition, queue: group.into(), forget: true })

@@ -59,7 +59,7 @@ pub fn creation(partition: PartitionId, group: &str, settings: &QueueSettings) -
 /// queue.
 ///
 /// Partition 0's queue is created last. So if partition 0 has the queue and another partition does not, that partition
-/// was added later. Its queue must then start at the beginning, as native workers' queues do.
+/// was added later. The added partition's queue must then start at the beginning, as native workers' queues do.
 pub async fn ensure_queues(
     broker: &Broker,
     group: &str,
@@ -93,7 +93,7 @@ pub async fn ensure_queues(
     let partitions: Vec<_> = topic.partitions().map(|(partition, _)| partition).collect();
     let starts = find_starts(broker, &partitions, reset.unwrap_or(OffsetReset::Latest)).await?;
 
-    // As in Kafka, a released record is due at once.
+    // As in Kafka, a released record is due again immediately.
     let settings = QueueSettings { backoff_ms: 0, ..QueueSettings::default() };
     let mut creations = partitions.into_iter().zip(starts).map(|(partition, start)| {
         QueueRequest::Configure(QueueConfigure { start, ..creation(partition, group, &settings) })

@@ -10,7 +10,7 @@ use crate::message::{AcknowledgementBatch, AcquiredRecords};
 const GAP: i8 = 0;
 /// Maximum number of offsets per partition that a request may acknowledge, which is as many as a queue can lease.
 const OFFSETS_MAX: i64 = 100_000;
-/// Kafka's clients give no reason.
+/// The reason recorded for a rejected record, because Kafka's clients do not supply one.
 const REJECTION_REASON: &str = "rejected by a member of the share group";
 
 const BATCH_BYTES_MAX: usize = 1 << 30;
@@ -30,7 +30,7 @@ pub fn queue_acks(batches: &[AcknowledgementBatch]) -> Option<Vec<Vec<QueueAck>>
         next_offset = last_offset.checked_add(1)?;
         let count = next_offset - first_offset;
         offset_count += count;
-        // A batch has one type for all its offsets, or one for each.
+        // A batch has either one acknowledgment type for all its offsets, or one type for each offset.
         if offset_count > OFFSETS_MAX || ![1, count].contains(&(acknowledge_types.len() as i64)) {
             return None;
         }
@@ -101,8 +101,8 @@ pub fn encode_batches(records: &[QueueRecord]) -> Vec<u8> {
         if !is_next || builder.push(&new).is_err() {
             finish_batch(&mut builder, base, &mut bytes);
             base = record.offset;
-            // A stored record always fits in an empty batch. If it did not, the client would see a gap in the offsets
-            // and the lease would expire.
+            // A stored record always fits in an empty batch. If it did not fit, the client would see a gap in the
+            // offsets and the lease would expire.
             _ = builder.push(&new);
         }
     }

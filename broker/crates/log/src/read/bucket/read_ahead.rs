@@ -75,7 +75,7 @@ struct RunningLoad {
     id: LoadId,
     requester: Requester,
     need: Need,
-    /// Yields no chunk if the load is optional and was abandoned.
+    /// The job that loads the chunk. It yields no chunk if the load is optional and was abandoned.
     job: Job<Result<Option<Chunk>, BucketError>>,
 }
 
@@ -93,7 +93,7 @@ struct Chunk {
     /// All aborted transactions that have batches in this chunk. They are stored here because the lane may no longer
     /// have their ranges.
     aborted: Vec<AbortedRange>,
-    /// The size that was asked for.
+    /// The size that was requested when the chunk was loaded, in bytes.
     load_bytes: usize,
     /// Time of the last use. It is set to a future time to protect the chunk from eviction.
     used_at: Monotonic,
@@ -110,8 +110,8 @@ struct Chunk {
 enum Progress {
     Unread,
     Begun,
-    /// A queue has read a few batches from the chunk. A queue either reads on immediately or does not come back, so the
-    /// chunk can be evicted early.
+    /// A queue has read a few batches from the chunk. A queue either continues reading immediately or never returns to
+    /// the chunk, so the chunk can be evicted early.
     Probed,
     Finished,
 }
@@ -122,8 +122,8 @@ struct Load {
     from: Offset,
     /// Every transaction with a batch below this offset has ended.
     limit: Offset,
-    /// The start of the partition's next chunk, which was loaded for another reader. This load stops there, since its
-    /// reader can use that chunk too.
+    /// The offset at which the partition's next chunk starts, if one was loaded for another reader. This load stops at
+    /// that offset, because this load's reader can use the other chunk too.
     next_chunk: Option<Offset>,
     bytes: usize,
     need: Need,
@@ -140,8 +140,8 @@ impl BucketReads {
         head: &[u8],
     ) -> Option<AbortedRange> {
         let producer = BatchHeader::decode(head).ok()?.producer_id;
-        // Search all of the partition's chunks. If a chunk was loaded for an offset in the middle of a batch, its key
-        // is higher than that batch's base offset.
+        // Search all of the partition's chunks. If a chunk was loaded for an offset in the middle of a batch, the
+        // chunk's key is higher than that batch's base offset.
         let chunks = self.read_ahead.chunks_of(partition, Offset(u64::MAX));
         chunks.filter(|chunk| offset < chunk.end).find_map(|chunk| {
             let key = |range: &AbortedRange| (range.producer, range.last);
@@ -295,7 +295,7 @@ impl BucketReads {
             return Some(running.id);
         }
         if self.read_ahead.loads.len() >= LOADS_MAX {
-            // Too many loads are running. Have the reader wait for an arbitrary one and then retry.
+            // Too many loads are running. Have the reader wait for any one of them to finish, and then retry.
             return self.read_ahead.loads.first_key_value().map(|(_, running)| running.id);
         }
 
@@ -397,7 +397,7 @@ impl ReadAheadCache {
         }
     }
 
-    /// Keeps the result of a load for its readers.
+    /// Stores the result of a finished load, so that its readers find it when they retry.
     fn on_load_ended(
         &mut self,
         key: (PartitionId, Offset),
@@ -466,7 +466,7 @@ impl ReadAheadCache {
     ) -> Option<&mut Chunk> {
         let keys = (partition, Offset(0))..=(partition, offset);
         // Keep an unfinished chunk that ends at this offset, because another reader that is further behind still needs
-        // it.
+        // that chunk.
         let is_passed = |chunk: &Chunk| chunk.end == offset && chunk.progress == Progress::Finished;
         self.chunks.extract_if(keys.clone(), |_, chunk| is_passed(chunk)).for_each(drop);
 
@@ -478,7 +478,7 @@ impl ReadAheadCache {
 }
 
 impl Load {
-    /// Returns `None` if the offset cannot be loaded now.
+    /// Builds the request for a chunk. Returns `None` if the offset cannot be loaded now.
     fn new(
         cx: &ReadContext<'_, '_>,
         (partition, from): (PartitionId, Offset),
@@ -488,8 +488,8 @@ impl Load {
         let state = cx.partitions.get(partition)?;
         let transactions = &cx.tail.transactions;
 
-        // The load normally ends at the local start offset. If it reads offsets from the bucket because they are
-        // corrupt on disk, it ends at the end of the corrupt range.
+        // The load normally ends at the local start offset. If the offsets are read from the bucket because they are
+        // corrupt on disk, the load ends at the end of the corrupt range.
         let end = state.corrupt_end(from, cx.tail).unwrap_or(state.local_start_announced);
         // Never load past the last stable offset. This matters only after a restore, which can leave an open
         // transaction below the local start offset. Such a transaction ends within moments.
@@ -639,7 +639,8 @@ impl Chunk {
         let mut bytes = 0;
         let mut next = offset;
         for (header, entry) in batches.skip_while(|(header, _)| header.next_offset() <= offset) {
-            // Missing offsets below the compaction offset were compacted. Those above it are lost.
+            // Missing offsets below the compaction offset were compacted. Missing offsets above the compaction offset
+            // are lost.
             let lost_end = if header.base_offset > next.max(compacted_end) {
                 Some(header.base_offset)
             } else {
@@ -663,8 +664,9 @@ impl Chunk {
             return Read::MarkedLost { from: offset, to: self.end };
         }
 
-        // Advance `read_end` only for a read that starts at or before it. A reader that starts further on must not mark
-        // the chunk as finished, because the reader for which the chunk was loaded still needs the earlier batches.
+        // Advance `read_end` only for a read that starts at or before `read_end`. A reader that starts at a later
+        // offset must not mark the chunk as finished, because the reader for which the chunk was loaded still needs the
+        // earlier batches.
         if offset <= self.read_end {
             self.read_end = self.read_end.max(next);
         }

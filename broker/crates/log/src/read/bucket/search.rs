@@ -19,7 +19,8 @@ use crate::step::{Located, Lookup, Requester};
 
 /// Maximum number of concurrent lookups per lane.
 const SEARCHES_MAX: usize = 64;
-/// How long a result is kept. The caller may continue in the local segments and ask again several times.
+/// How long a lookup's result is kept. The caller may continue the lookup in the local segments, and then ask for this
+/// result several more times.
 const ANSWER_LIFETIME: Nanos = Nanos::from_secs(5);
 
 /// A query over a partition's offsets from `start` up to `end`, the local start offset.
@@ -31,10 +32,11 @@ struct Question {
     goal: Goal,
 }
 
-/// Times are in ms since the Unix epoch.
+/// The time that a lookup searches for. Times are in ms since the Unix epoch.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Goal {
-    /// Entries below `from` count as older, regardless of their append times.
+    /// A lookup by append time. Entries below the LSN `from` count as older than `time`, regardless of their append
+    /// times.
     AppendTime {
         time: i64,
         from: Lsn,
@@ -54,7 +56,7 @@ impl Goal {
     }
 }
 
-/// The offset that was found. A search by append time also has the LSN and the time of its batch.
+/// The offset that was found. A search by append time also returns the LSN and the time of the batch at that offset.
 type Answer = Option<(Offset, Option<(Lsn, i64)>)>;
 
 #[derive(Debug)]
@@ -111,8 +113,8 @@ impl BucketReads {
         // A lookup of a recent time must not wait for the bucket (I29).
         let image = cx.tail.housekeeping.tier.as_ref();
         let evicted = image.and_then(|image| image.partition(partition.id).evicted_times);
-        // `evicted` has the latest times of all evicted batches. If the goal is later, none of them
-        // matches, and `Found(None)` sends the caller on to the segments.
+        // `evicted` has the latest times of all evicted batches. If the requested time is later, no evicted batch can
+        // match, and `Found(None)` tells the caller to continue in the local segments.
         if evicted.is_some_and(|times| goal.is_later_than(times)) {
             return Lookup::Found(None);
         }
@@ -213,7 +215,8 @@ impl Question {
         {
             let (extent, pack) = found.first();
             // Skip a pack whose entries are all below `from`. The clock has jumped back since they were written, so
-            // they are older than their append times suggest. Also skip a pack whose loss an operator has accepted.
+            // those entries are older than their append times suggest. Also skip a pack whose loss an operator has
+            // accepted.
             if pack.end_lsn > from && !index.bucket().is_given_up(pack.object) {
                 let bytes =
                     pack.read(index.bucket(), index.folder(), self.partition, extent).await?;

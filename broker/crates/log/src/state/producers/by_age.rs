@@ -22,7 +22,7 @@ pub struct ByAge {
     lists: Vec<OwnedList>,
     unused_lists: Vec<u32>,
     links_of_owners: Vec<Links>,
-    /// Positions in `lists`.
+    /// The position of each owner's list in `lists`.
     list_of_owner: BTreeMap<Account, u32>,
     list_of_slot: Vec<u32>,
     owners: Owners,

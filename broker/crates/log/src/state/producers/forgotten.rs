@@ -20,7 +20,7 @@ use crate::format::producers::{FORGOTTEN_RANGES_MAX, ForgottenImage, ProducersIm
 /// and any sender is assumed to be a possible owner.
 const OWNERS_MAX: usize = 32;
 
-/// All times are in ms, on the producer table's own clock.
+/// The producer ids that may have been forgotten early. All times are in ms, on the producer table's own clock.
 #[derive(Debug, Default)]
 pub struct Forgotten {
     /// Sets of evicted ids: at most two, oldest first.
@@ -29,12 +29,12 @@ pub struct Forgotten {
     /// of those batches.
     lost_time: Option<i64>,
     /// All principals that owned any of the ids in `sets`. Empty if the owners are not known, in which case any sender
-    /// may be one of them.
+    /// may be an owner.
     owners: Vec<Account>,
 }
 
 impl Forgotten {
-    /// `time` is the time of the producer's last batch.
+    /// Called when a producer entry is evicted. `time` is the time of the producer's last batch.
     pub fn on_evicted(
         &mut self,
         producer: ProducerId,

@@ -52,14 +52,13 @@ pub use crate::format::producers::KnownBatch;
 use crate::format::producers::{Pair, ProducersImage, with_overdraft};
 use crate::step::ProducerInfo;
 
-/// An eviction passes over producer entries that have an open transaction. This is the maximum number that it passes
-/// over.
+/// Maximum number of producer entries that one eviction skips because they have an open transaction.
 const SPARED_MAX: usize = 64;
 /// A batch up to this age, in ms, may still be retried. Clients time out after 2 to 5 minutes by default.
 const RECENT_MS: i64 = 15 * 60_000;
 
 impl KnownBatch {
-    /// The batch that `batch` describes, with the position at which it was appended.
+    /// Builds the record of an appended batch from its producer information and the position at which it was appended.
     pub fn new(
         batch: &ProducerInfo,
         lsn: Lsn,
@@ -71,7 +70,7 @@ impl KnownBatch {
         Self { sequence, record_count, crc, lsn, base_offset, epoch, append_time }
     }
 
-    /// Whether `batch`, which has the same sequence, is a retry of this one.
+    /// Whether `batch`, which has the same sequence, is a retry of this remembered batch.
     fn is_retried_by(&self, batch: &ProducerInfo) -> bool {
         self.record_count == batch.record_count && batch.matches_crc(self.crc)
     }
@@ -91,7 +90,7 @@ pub enum DedupResult {
     Duplicate(KnownBatch),
     /// The batch was already appended, but so many batches have followed it that the table no longer has its position.
     DuplicateForgotten,
-    /// The sequence belongs to a different batch.
+    /// The producer has already used this sequence for a different batch.
     Mismatch,
     /// An earlier batch of this producer is missing.
     Gap,
@@ -102,7 +101,7 @@ pub enum DedupResult {
     Unknown,
 }
 
-/// The content of a slot.
+/// The content of one slot in the producer table.
 #[derive(Debug)]
 struct Producer {
     pair: Pair,
@@ -124,7 +123,8 @@ pub struct ProducerCounts {
 /// A lane's producer table.
 #[derive(Debug)]
 pub struct Producers {
-    /// The last element is the producer entry's slot index.
+    /// Index of the producer entries by partition and producer id. The last element of each tuple is the producer
+    /// entry's slot index.
     by_key: BTreeSet<(PartitionId, ProducerId, u32)>,
     /// Number of extra producer entries that exist because several principals use the same producer id in a partition.
     shared_count: usize,
@@ -163,7 +163,7 @@ impl Producers {
         }
     }
 
-    /// Applies the size limit from an epoch start or a checkpoint. 0 leaves the limit unchanged.
+    /// Applies the size limit from an epoch start or a checkpoint. A value of 0 leaves the limit unchanged.
     pub fn set_count_max(&mut self, count_max: u32) {
         let count_max = (count_max as usize).min(PRODUCERS_MAX);
         if count_max == 0 || count_max == self.count_max {
@@ -239,7 +239,8 @@ impl Producers {
     ) -> DedupResult {
         let is_first = batch.sequence == 0;
         let Some(at) = self.find(batch.partition, batch.producer, sender) else {
-            // Without a producer entry, only the producer's first batch can be known to be new.
+            // The table has no entry for this producer, so the batch is known to be new only if it is the producer's
+            // first batch.
             let may_be_forgotten =
                 sent_before && self.forgotten.may_contain(batch.producer, sender);
             return if is_first && !may_be_forgotten {
@@ -251,7 +252,7 @@ impl Producers {
 
         let producer = &self.slots[at].pair;
         if batch.epoch != producer.epoch {
-            // A new epoch begins with sequence 0, and fences all earlier ones.
+            // A new epoch begins with sequence 0, and fences all earlier epochs.
             return match (batch.epoch > producer.epoch, is_first) {
                 (true, true) => DedupResult::New,
                 (true, false) => DedupResult::Gap,
@@ -274,8 +275,8 @@ impl Producers {
             return if is_same { DedupResult::Duplicate(known) } else { DedupResult::Mismatch };
         }
 
-        // The batch is neither the next one nor a remembered one. Its sequence either skips ahead, precedes all
-        // remembered batches, or falls in the middle of one of them.
+        // The batch is neither the next in sequence nor one of the remembered batches. Its sequence either skips ahead,
+        // precedes all remembered batches, or falls in the middle of a remembered batch.
         if !is_behind(batch.sequence, last.next()) {
             return DedupResult::Gap;
         }
@@ -367,8 +368,8 @@ impl Producers {
         let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
         let mut count_max = self.count_max;
         if has_owners {
-            // One eviction makes space for the new producer entry. A second one shrinks a table that is still at or
-            // above its limit.
+            // One eviction makes space for the new producer entry. A second eviction shrinks a table that is still at
+            // or above its limit.
             for _ in 0..2 {
                 if let Some(displaced) = self.displaced_by(writer) {
                     self.evict_idle(SPARED_MAX, transactions, |by_age| {
@@ -423,8 +424,8 @@ impl Producers {
         is_overdrawn.then(|| if is_small { displaced } else { writer.clone() })
     }
 
-    /// Evicts the oldest producer entry in a list. Entries with an open transaction are skipped, because without its
-    /// entry, a batch that is retried within the transaction would be stored twice.
+    /// Evicts the oldest producer entry in a list. Entries with an open transaction are skipped, because if such an
+    /// entry were evicted, a batch that is retried within the transaction would be stored twice.
     fn evict_idle(
         &mut self,
         spared_max: usize,
@@ -545,7 +546,7 @@ fn deduplicate_previous(
     match producer.epoch.cmp(&former.epoch) {
         // The log has no batch from the former epoch, so that attempt was not stored. But if the batch was also sent in
         // an even older epoch (`has_older`), that earlier attempt may have been stored, and the producer has to supply
-        // its sequence before the batch can be checked.
+        // the sequence of that attempt before the batch can be checked.
         Ordering::Less if former.has_older => return DedupResult::Unknown,
         Ordering::Less => return DedupResult::New,
         // Batches before the producer's current epoch are not remembered.

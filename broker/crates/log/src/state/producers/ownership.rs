@@ -58,8 +58,8 @@ impl Producers {
             return;
         };
 
-        // An unauthenticated owner could be any principal, so `find` matches every producer entry with this id. All of
-        // them are dropped, and the announced batch starts a new one.
+        // An unauthenticated owner could be any principal, so `find` matches every producer entry with this id. All
+        // those entries are dropped, and the announced batch starts a new producer entry.
         while !is_proved(&announced.owner)
             && let Some(at) = self.find(announced.partition, announced.producer, &announced.owner)
         {

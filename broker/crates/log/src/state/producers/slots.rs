@@ -5,12 +5,12 @@
 
 use std::ops::{Index, IndexMut};
 
-/// About 48 KB of producers.
+/// Number of slots per page. A page of producer entries takes about 48 KB.
 const PAGE_SLOTS: usize = 256;
 
 #[derive(Debug)]
 pub struct Slots<T> {
-    /// All pages but the last are full.
+    /// The pages of slots. All pages but the last are full.
     pages: Vec<Vec<T>>,
     /// Slots in all pages, including the free ones.
     count: u32,
@@ -22,7 +22,8 @@ impl<T> Slots<T> {
         Self { pages: Vec::new(), count: 0, free: Vec::new() }
     }
 
-    /// Returns the item's slot: a free one, or else a new one after all existing slots.
+    /// Stores an item and returns its slot. A free slot is reused if there is one. Otherwise a new slot is added at the
+    /// end.
     pub fn insert(&mut self, item: T) -> u32 {
         if let Some(slot) = self.free.pop() {
             self[slot] = item;

@@ -19,7 +19,7 @@ use crate::state::owners::Owners;
 
 /// Maximum number of outcomes that a lane remembers.
 const COUNT_MAX: usize = 8_192;
-/// A tenant with fewer outcomes than this does not have to evict one of its own when the table is full.
+/// A tenant with fewer outcomes than this does not have to evict one of its own outcomes when the table is full.
 const SMALL_COUNT: usize = COUNT_MAX / 64;
 /// Number of ownerless outcomes that are evicted at a time. All replicas must evict the same ones.
 const UNOWNED_EVICTED: usize = COUNT_MAX / 8;
@@ -122,8 +122,8 @@ impl AtomicOutcomes {
     fn evict_oldest_of(&mut self, owner: &Account) {
         let Some((_, &producer)) = self.by_age.range((owner.clone(), 0)..).next() else { return };
 
-        // Suppose a producer made write 4 from its previous address and write 5 from this one. If only 4 were kept, a
-        // retry of 5 would look new, so the earliest outcome is removed first.
+        // Remove the earliest outcome first. Suppose that a producer made write 4 from its previous address and write 5
+        // from its current address. If only the outcome of write 4 were kept, a retry of write 5 would look new.
         let earliest = self.visible_to(producer, owner).min_by_key(|latest| latest.ordinal);
         if let Some(owner) = earliest.map(|earliest| earliest.owner.clone()) {
             self.remove(producer, &owner);

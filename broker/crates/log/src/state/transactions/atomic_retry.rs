@@ -25,7 +25,7 @@ use crate::state::producers::Producers;
 pub enum AtomicRetry {
     New,
     Ended(TransactionOutcome),
-    /// The producer has made a later write since.
+    /// The producer has made another atomic write after this one.
     Superseded,
     /// The write is a retry, and the lane may have forgotten the original attempt.
     Forgotten,
@@ -50,13 +50,13 @@ impl Transactions {
         let is_known =
             partition.is_some_and(|partition| producers.contains(partition, producer, sender));
 
-        // Corruption clears the producer table. So if the producer is in the table, it has written since the
+        // Corruption clears the producer table. So if the producer is in the table, the producer has written since the
         // corruption, and its latest outcome is intact.
         let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
 
         // An eviction matters only if the outcome table has been full and this producer may have committed a write. A
-        // committed write leaves a producer entry, so there was none if the producer table neither has the producer nor
-        // can have forgotten it. Without a partition, that lookup is impossible.
+        // committed write leaves a producer entry. So if the producer is not in the producer table, and cannot have
+        // been forgotten either, it has not committed a write. That lookup is possible only if a partition is given.
         let may_be_evicted = sent_before
             && self.atomic_outcomes.may_have_evicted()
             && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));

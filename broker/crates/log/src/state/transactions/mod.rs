@@ -46,8 +46,8 @@ use crate::step::LogConfig;
 
 #[derive(Debug, Default)]
 pub struct Transactions {
-    /// At most one per producer, because a producer's next transaction waits until all lanes have confirmed the end of
-    /// its previous one.
+    /// The unfinished transactions. There is at most one per producer, because a producer's next transaction waits
+    /// until all lanes have confirmed the end of the previous transaction.
     unfinished: BTreeMap<ProducerId, LaneTransaction>,
     aborted: BTreeSet<StoredRange>,
     /// For each coordinator partition, the journal offset just after the coordinator's latest decision.
@@ -134,7 +134,8 @@ impl Transactions {
         self.aborted.len()
     }
 
-    /// Unfinished transactions, their partitions, and aborted ranges. `LogConfig::transaction_items_max` bounds them.
+    /// Total number of unfinished transactions, their partitions, and aborted ranges.
+    /// `LogConfig::transaction_items_max` limits this number.
     pub fn item_count(&self) -> usize {
         self.unfinished.len() + self.unstable.len() + self.state_count + self.aborted.len()
     }
@@ -207,7 +208,8 @@ impl Transactions {
             let owner = transaction.owner.clone();
             let span = StoredRange { partition, producer: producer.id, last: offset, first, owner };
             self.end_span(span, Some(outcome));
-            // The last stable offset moves only when the marker is committed, since a new leader may not have it.
+            // The last stable offset moves only when the marker is committed, because a new leader might not have an
+            // uncommitted marker.
             return self.uncommitted_markers.push_back((header.lsn, partition, first));
         }
 
@@ -354,7 +356,8 @@ impl Transactions {
         }
     }
 
-    /// Called when all entries below `end` are committed. Their markers advance the last stable offsets.
+    /// Called when all entries below `end` are committed. The transaction markers among those entries advance the last
+    /// stable offsets.
     #[inline]
     pub(crate) fn on_committed(&mut self, end: Lsn) {
         while let Some((_, partition, first)) =
@@ -413,7 +416,8 @@ impl Transactions {
         self.unstable =
             spans.map(|(partition, span)| (*partition, span.start)).chain(ended).collect();
 
-        // The counts by owner are not stored, since they follow from the rest.
+        // The item counts by owner are not stored in the checkpoint, because they can be derived from the rest of the
+        // state.
         self.items = Items::default();
         for LaneTransaction { owner, spans, states, .. } in self.unfinished.values() {
             self.items.add(owner, None, 1 + states.len());

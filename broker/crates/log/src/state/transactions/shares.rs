@@ -83,14 +83,15 @@ impl Transactions {
         }
 
         // Several programs may share an account, and a program that fills the account's share must not block the topics
-        // of the others. So the account may exceed its ceiling by an eighth. The items of the requested topic are
-        // counted twice in this check, which keeps the topic that filled the share from using the extra space as well.
+        // of the other programs. So the account may exceed its ceiling by an eighth. The items of the requested topic
+        // are counted twice in this check, which keeps the topic that filled the share from using the extra space as
+        // well.
         let in_topic = topic.flat_map(|partitions| self.items_of(owner, partitions));
         let held_in_topic: usize = in_topic.map(|(_, held)| held).sum();
         wanted + held_in_topic <= ceiling + ceiling / 8
     }
 
-    /// An owner's item count in each of these partitions, skipping those where it has none.
+    /// An owner's item count in each of these partitions, skipping the partitions in which the owner has no items.
     pub fn items_of(
         &self,
         owner: &Account,

@@ -36,11 +36,11 @@ impl fmt::Display for UploadFailure {
 
 #[derive(Debug, Default)]
 pub struct Failures {
-    /// `None` after an upload has succeeded.
+    /// The latest upload failure, or `None` after an upload has succeeded.
     last: Option<UploadFailure>,
-    /// Uploads abandoned since the last success.
+    /// Number of uploads abandoned since the last success.
     count: u32,
-    /// The highest entry that a scan could not read.
+    /// The highest LSN that a scan could not read.
     unreadable: Option<Lsn>,
     /// Whether an object was found missing or damaged since the last success.
     has_met_defect: bool,
@@ -95,7 +95,7 @@ impl Failures {
         self.last = Some(error);
     }
 
-    /// Returns the backoff after an abandoned upload. It doubles each time.
+    /// Returns the backoff after an abandoned upload. The backoff doubles with each failure.
     pub fn next_pause(&mut self, config: &LogConfig) -> Nanos {
         let backoff = Backoff { first: config.ticks(1), longest: config.ticks(PAUSE_TICKS_MAX) };
         let pause = backoff.pause(self.count);

@@ -1,5 +1,5 @@
-//! Moves an upload from one [`Stage`] to the next. Each stage's function returns the next stage, or the same one if the
-//! upload has to wait.
+//! Moves an upload from one [`Stage`] to the next. Each stage's function returns the next stage, or the current stage
+//! if the upload has to wait.
 //!
 //! An upload ends with a new root. `schedule.rs` explains the tasks: cut, renewal, repack and the others.
 
@@ -51,7 +51,7 @@ impl UploadHandler<'_> {
         let epoch = self.log.leadership(self.common)?;
         let generation = self.common.config.bucket.as_ref()?.generation?;
         // A broker that is starting up may briefly have stale metadata, with an older generation than the lane has
-        // already used. It must not upload then.
+        // already used. The broker must not upload during that time.
         let is_outdated =
             self.log.image().is_some_and(|image| generation < image.backup.generation);
         (!is_outdated).then_some(Term { epoch, generation })
@@ -63,7 +63,7 @@ impl UploadHandler<'_> {
         }
     }
 
-    /// Runs the stages until one has to wait.
+    /// Runs the upload's stages until one of them has to wait.
     pub fn advance(&mut self, io: &mut Io<'_>) {
         self.follow_term();
         let Some(Term { generation, .. }) = self.uploader.term else { return };
@@ -155,7 +155,7 @@ impl UploadHandler<'_> {
         image: &TierImage,
         permit: Permit,
     ) -> Stage {
-        // The wait may have been long, so the task is chosen again.
+        // Choose the task again, because the wait for the permit may have been long.
         let Some(task) = self.due_task(now, access, generation) else { return Stage::Idle };
         if task == Task::Repair {
             // The lane may already have reported that it is ready for a cut, but no cut may be taken during a repair.
@@ -218,7 +218,8 @@ impl UploadHandler<'_> {
     ) -> Stage {
         let lane = self.common.config.lane;
         let Some(request) = access.repair_of(lane) else { return Stage::Idle };
-        // The catalogs change, so an erasure has to visit them again.
+        // The repair changes the catalogs, so reset the repack progress, which makes an erasure visit all catalogs
+        // again.
         self.uploader.repacks = Repacks::default();
 
         let plan = repair::plan(self.log, lane, &image, request, generation);
@@ -284,7 +285,7 @@ impl UploadHandler<'_> {
         scan.on_read(cx, &access, answer, pieces, self.uploader.point.has_cut());
     }
 
-    /// Keeps the old backup for another day.
+    /// Abandons a backup renewal, and keeps the old backup for another day.
     fn abandon_renewal(&mut self, now: Monotonic) -> Stage {
         tracing::warn!(
             lane = self.common.config.lane.0,
@@ -321,7 +322,7 @@ impl UploadHandler<'_> {
         if let Some(point) = point {
             self.uploader.point.on_upload_committed(point);
         }
-        // An upload has a bounded size, so the next one may be due already.
+        // Check for the next task immediately. An upload has a bounded size, so another upload may already be due.
         self.uploader.look_at = now;
         Stage::Idle
     }
@@ -340,7 +341,7 @@ impl UploadHandler<'_> {
     }
 
     /// Abandons a slow upload if the lane is about to reject transactions. Only a purge of aborted records frees space
-    /// for them, and no purge can complete during an upload.
+    /// in the transaction table, and no purge can complete during an upload.
     pub fn yield_to_purges(&mut self, now: Monotonic) {
         let Some(turn) = self.uploader.turn() else { return };
         let LogView { tail, compactor, .. } = self.log;

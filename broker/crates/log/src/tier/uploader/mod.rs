@@ -42,7 +42,7 @@ const ROOT_TRUST_TICKS: u64 = 3;
 
 #[derive(Debug, Default)]
 pub struct Uploader {
-    /// `None` while this replica may not upload.
+    /// The current permission to upload, or `None` while this replica may not upload.
     term: Option<Term>,
     stage: Stage,
     /// Earliest time of the next check for a task.
@@ -57,7 +57,8 @@ pub struct Uploader {
     repaired: Option<(u64, Monotonic)>,
 }
 
-/// An object store may lose its newest objects, so the leader verifies its root before it evicts.
+/// The state of the leader's check that its root still exists. An object store may lose its newest objects, so the
+/// leader verifies the root before it evicts records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum RootCheck {
     #[default]
@@ -80,14 +81,14 @@ enum Stage {
     Idle,
     /// Waiting for a permit. A shard's lanes take turns uploading, which bounds the memory used for packs.
     Queued(Job<Permit>),
-    /// Reads the log, and stores its batches as packs.
+    /// The upload is reading the log, and storing its batches as packs.
     Scanning(Box<Scan>, Turn),
-    /// Stores the catalogs and the root.
+    /// The upload is storing the catalogs and the root.
     Writing(Job<Result<Written, BucketError>>, Turn),
-    /// Waits for the next lane checkpoint.
+    /// The upload is waiting for the next lane checkpoint.
     Proposed(Uploaded),
-    /// Waits until the lane checkpoint with this LSN is committed. If the upload was for a cut, the `LanePoint` is the
-    /// lane's part of the restore point, and is reported at that time.
+    /// The upload is waiting for the lane checkpoint with this LSN to be committed. If the upload was for a cut, the
+    /// `LanePoint` is the lane's part of the restore point, and is reported once the checkpoint is committed.
     Committing(Lsn, Option<LanePoint>),
 }
 
@@ -104,9 +105,9 @@ struct Turn {
 /// The result of [`Stage::Writing`].
 #[derive(Debug, Default)]
 struct Written {
-    /// `None` if the root is unchanged.
+    /// The upload's result, or `None` if the root is unchanged.
     uploaded: Option<Uploaded>,
-    /// The result of a repack, if the task was one.
+    /// The result of the repack, if the task was a repack.
     repacked: Option<Repacked>,
     /// The repair round, if the task was a repair.
     repaired: Option<u64>,
@@ -194,7 +195,8 @@ impl Uploader {
         self.repaired.map_or(Monotonic(0), |(_, at)| at)
     }
 
-    /// `read_alarm` is the object that consumers last failed to read, with the time of the failure.
+    /// Builds the leader's report for the controller. `read_alarm` identifies the object that consumers last failed to
+    /// read, and gives the time of that failure.
     pub fn report(
         &self,
         lane: LaneId,
@@ -218,7 +220,8 @@ impl Uploader {
         }
     }
 
-    /// False if progress depends entirely on the bucket or on a lane checkpoint.
+    /// Whether the uploader may be able to make progress now. Returns false if it is only waiting for the bucket or for
+    /// a lane checkpoint.
     pub fn may_advance(&self, now: Monotonic) -> bool {
         match &self.stage {
             Stage::Idle => self.term.is_some() && now >= self.look_at,

@@ -4,8 +4,8 @@
 //! ```text
 //! None ─ Preparing ─ Taken ─ Released ─ Storing ─ Stored
 //! ```
-//! The cuts of all lanes must be consistent, so the controller has them taken at about the same moment, and checks them
-//! before any is uploaded. The restore point is abandoned if an upload fails or the leadership ends.
+//! The cuts of all lanes must be consistent, so the controller has them taken at about the same moment, and checks the
+//! cuts before any of them is uploaded. The restore point is abandoned if an upload fails or the leadership ends.
 
 use corelog_protocol::ids::Lsn;
 use corelog_remote_log::LogStarts;
@@ -49,8 +49,8 @@ enum Step {
 struct Cut {
     end: Lsn,
     /// The nonces of the segments whose entries were not all uploaded when the cut was taken. The cleaner must not
-    /// rewrite these segments until the upload has read them. Otherwise it could remove records that were live at the
-    /// cut, for example because they were superseded or expired afterwards.
+    /// rewrite these segments until the upload has read them. Otherwise the cleaner could remove records that were live
+    /// at the cut, for example because they were superseded or expired afterwards.
     segments: Vec<u64>,
     log_starts: LogStarts,
 }
@@ -124,7 +124,7 @@ impl RestorePoint {
         )
     }
 
-    /// Allows the cut to be uploaded. Returns whether a cut was waiting for this.
+    /// Allows the cut to be uploaded. Returns whether a cut was waiting for that permission.
     pub fn release(&mut self) -> bool {
         let has_waited = matches!(self.step, Step::Taken(..));
         self.step = match std::mem::take(&mut self.step) {

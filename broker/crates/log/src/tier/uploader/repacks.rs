@@ -23,7 +23,7 @@ pub struct Repacks {
     due_at: Monotonic,
     /// Index of the catalog at which the next repack begins.
     next_catalog: usize,
-    /// The erasure for which the remote log is being repacked, or has been.
+    /// The erasure for which the remote log is being repacked or was last repacked.
     erasure: Option<RemoteLogErasure>,
 }
 
@@ -60,7 +60,7 @@ impl Repacks {
         }
 
         // Advance the position before the repack runs, so that a catalog that always fails does not block the later
-        // ones. An erasure must not skip any catalog, so it retries the same one.
+        // ones. An erasure must not skip any catalog, so it retries the failed catalog instead.
         let first_catalog = self.next_catalog;
         if erasure.is_none() {
             self.next_catalog += 1;
@@ -91,8 +91,8 @@ impl Repack {
     ) -> Result<Written, BucketError> {
         let Self { first_catalog, is_erasure, pack_bytes, may_list_times } = self;
         let mut root = upload.load_root(image.root, generation).await?;
-        // A repair may have put packs with erased data back into the catalogs. It then sets `owes_erasure` in the root,
-        // which requires a pass over all catalogs.
+        // A repair may have put packs with erased data back into the catalogs. In that case the repair sets
+        // `owes_erasure` in the root, which requires a pass over all catalogs.
         let is_erasure = is_erasure || root.owes_erasure;
         let first_catalog = if root.owes_erasure { 0 } else { first_catalog };
         let remote_log = &mut root.remote_log;
@@ -107,7 +107,7 @@ impl Repack {
         has_changed |= repacked.next.is_none() && std::mem::take(&mut root.owes_erasure);
         // Withheld batches are intact, but count as lost because their transaction's outcome is lost. The root keeps
         // their packs until the batches expire. An erasure drops all of these packs, because no catalog records which
-        // other topics they contain, so any of them could hold erased data.
+        // other topics the packs contain, so any of the packs could hold erased data.
         let withheld_count = root.withheld.len();
         root.withheld
             .retain(|batches| !is_erasure && !starts.is_dead(batches.partition, batches.next));

@@ -58,14 +58,14 @@ impl Schedule<'_> {
         let Uploader { point, repacks, .. } = self.uploader;
 
         // Wait until the latest lane checkpoint is committed, because it may name an unconfirmed root from the previous
-        // leader. `cleanable_end` is 0 until that commit. However, it also stays 0 if the checkpoint is the log's first
-        // entry, so `checkpoint_end > 1` excludes that case.
+        // leader. `cleanable_end` is 0 until that commit. However, `cleanable_end` also stays 0 if the checkpoint is
+        // the log's first entry, so `checkpoint_end > 1` excludes that case.
         let LogView { tail, replica, .. } = self.log;
         if replica.cleanable_end(config, tail) == Lsn(0) && tail.housekeeping.checkpoint_end > 1 {
             return None;
         }
 
-        // While a cut is pending, run no other task, because it could upload entries beyond the cut.
+        // While a cut is pending, run no other task, because another task could upload entries beyond the cut.
         if point.has_cut() {
             return point.is_upload_due(self.log.uploadable_end(config)).then_some(Task::Cut);
         }
@@ -113,8 +113,8 @@ impl Schedule<'_> {
         }
 
         // The batches that an erasure deletes lie below its `start_lsn`. If they are not uploaded yet, the upload for a
-        // later cut could put them into the bucket, because it includes deleted partitions. So first run an ordinary
-        // upload, which skips those batches and moves `uploaded_end` past them.
+        // later cut could put them into the bucket, because such an upload includes deleted partitions. So first run an
+        // ordinary upload, which skips those batches and moves `uploaded_end` past them.
         if erasure.is_some_and(|erasure| erasure.start_lsn > uploaded_end) {
             return true;
         }

@@ -53,7 +53,7 @@ enum Stage {
     AskingForRoots {
         since: Monotonic,
     },
-    /// The error is the reason shown to the operator.
+    /// The bucket is being claimed. If the job fails, its error is the reason shown to the operator.
     Claiming(Job<Result<Claim, String>>),
     Ended(Proposal),
 }
@@ -218,7 +218,7 @@ impl Attachment {
 }
 
 impl Claimant {
-    /// The error is the reason shown to the operator.
+    /// Claims the bucket. The error is the reason shown to the operator.
     async fn claim(&self, bucket: &Bucket) -> Result<Claim, String> {
         let (writer, claim) = self.next_claim(bucket).await.map_err(|error| error.to_string())?;
         let takes_over = self.consent == Consent::TakeOver;
@@ -233,7 +233,7 @@ impl Claimant {
             _ => {}
         }
 
-        // Do not take the bucket away from a successor if it lacks objects that this cluster needs.
+        // Do not take the bucket away from a successor if the bucket lacks objects that this cluster needs.
         if (writer == LastWriter::Successor || !takes_over)
             && let Some(defect) =
                 first_defect(bucket, &self.roots).await.map_err(|error| error.to_string())?
@@ -266,8 +266,8 @@ impl Claimant {
             None => founder_in_points(bucket, &points).await?,
         };
         let is_related = has_claimed && founder.is_none_or(|founder| founder == record.founder);
-        // A copy of this cluster has the same cluster id. It can be detected by its restore points, which have numbers
-        // that this cluster has not assigned yet.
+        // A copy of this cluster has the same cluster id. The copy can be detected by its restore points, which have
+        // numbers that this cluster has not assigned yet.
         let has_later_point = newest_point
             > Some(PointId { generation: record.generation, number: record.points.number });
 

@@ -19,7 +19,7 @@ const NAMED_OBJECTS_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// The packs that no repair has replaced, and since when that has been known.
+    /// The packs that no repair has replaced, and the time at which this first became known.
     unconfirmed: Option<(BTreeSet<u64>, Monotonic)>,
 }
 

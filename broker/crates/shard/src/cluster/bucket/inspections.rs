@@ -29,7 +29,7 @@ use super::retry::Retry;
 use super::roots::Roots;
 use super::{Proposal, Run};
 
-/// Number of inspections per restore point retention period. Inspections delete the unused objects, so such an object
+/// Number of inspections per restore point retention period. Inspections delete the unused objects, so an unused object
 /// may outlive the retention period by an eighth.
 const INSPECTIONS_PER_RETENTION: u64 = 8;
 /// Maximum time in ms until a damaged bucket is inspected again, since an operator may have put the objects back.
@@ -65,7 +65,7 @@ enum Stage {
     Asking {
         since: Monotonic,
     },
-    /// For `verified_at`, see [`InspectionResult`].
+    /// An inspection is running. For `verified_at`, see [`InspectionResult`].
     Running {
         job: Job<Result<Report, BucketError>>,
         controls: Rc<Controls>,
@@ -77,10 +77,10 @@ enum Stage {
 
 #[derive(Debug)]
 struct Verification {
-    /// The metadata version when it started.
+    /// The metadata version when the verification started.
     version: u64,
     stage: VerificationStage,
-    /// Shared by all attempts.
+    /// State shared by all attempts of this verification.
     controls: Rc<Controls>,
     retry: Retry,
 }
@@ -150,7 +150,8 @@ impl Inspections {
         let recorded = &run.record.inspections;
         let is_emptied = run.record.is_emptied();
         match points.take_claim_state() {
-            // Also mark any requested verification as complete, since it cannot read anything without the claim.
+            // Also mark any requested verification as complete, since a verification cannot read anything without the
+            // claim.
             ClaimState::Lost if !is_emptied || recorded.verify_wanted_at > recorded.verified_at => {
                 self.retry = Retry::default();
                 self.verification = None;
@@ -235,7 +236,8 @@ impl Inspections {
             }
             Stage::Running { job, controls, verified_at } => {
                 // Delete nothing during a verification. The sweep could delete restore points that the verification is
-                // still reading, and would not know about the objects that it has most recently found suspect.
+                // still reading, and would not know about the suspect objects that the verification has found most
+                // recently.
                 let is_verifying = self.verification.is_some() && *verified_at == 0;
                 let is_safe =
                     !is_damaged(record) && !is_verifying && run.cx.fitness.is_clock_confirmed;
@@ -261,7 +263,8 @@ impl Inspections {
             return Some(Stage::Repairing);
         }
 
-        // A repair round may read many packs, so for a known loss one runs only at an operator's request.
+        // A repair round may read many packs. So if the loss is already known, a round runs only at an operator's
+        // request.
         let is_verified = self.verification.as_ref().is_some_and(Verification::has_ended);
         let searches_again = is_verified && run.defects().is_some();
         if is_settled(&run.record.inspections.condition) && !searches_again {
@@ -284,8 +287,8 @@ impl Inspections {
         if is_settled(&recorded.condition) {
             verification.advance(run, &self.roots, points);
         } else {
-            // If an index is lost, the verification cannot find the packs that it lists. So pause the verification
-            // until the repair is done.
+            // If an index is lost, the verification cannot find the packs that the index lists. So pause the
+            // verification until the repair is done.
             verification.stage = VerificationStage::Waiting;
         }
     }
@@ -353,7 +356,7 @@ fn recording(run: &Run<'_, '_>, result: InspectionResult) -> Stage {
     Stage::Recording(result.ended_at, Proposal::new(BucketChange::Inspected { generation, result }))
 }
 
-/// False while the next repair round may still change the result.
+/// Returns false while the next repair round may still change the result.
 fn is_settled(condition: &BucketCondition) -> bool {
     condition.defects().is_none_or(|defects| defects.stage == DefectStage::Lost)
 }
@@ -396,8 +399,8 @@ impl Verification {
         }
     }
 
-    /// The reason for the last failure, but only during the backoff after it. The next attempt may take days, and the
-    /// failure should not be reported for that long.
+    /// Returns the reason for the last failure, but only during the backoff after that failure. The next attempt may
+    /// take days, and the failure should not be reported for that long.
     fn failure(&self) -> Option<&str> {
         self.retry.failure().filter(|_| matches!(self.stage, VerificationStage::Waiting))
     }

@@ -51,7 +51,8 @@ pub(super) enum ClaimState {
     #[default]
     Unknown,
     Present,
-    /// Whatever caused the claim's loss may have destroyed other objects too, so an inspection has to follow.
+    /// The claim was lost and has been rewritten. Whatever destroyed it may have destroyed other objects too, so an
+    /// inspection has to follow.
     Rewritten,
     MissingSince(Monotonic),
     /// The claim has been missing for too long for this to be a transient error.
@@ -86,7 +87,7 @@ enum Stage {
 struct Cut {
     attempt: u64,
     lanes: Vec<LaneId>,
-    /// `None` when all lanes have stored their part.
+    /// The current step, or `None` when all lanes have stored their part.
     step: Option<CutStep>,
     /// The lanes that have not completed the step.
     pending: BTreeSet<LaneId>,
@@ -105,7 +106,7 @@ impl Points {
         self.retry.failure()
     }
 
-    /// Returns [`ClaimState::Rewritten`] only once.
+    /// Returns the claim's state. [`ClaimState::Rewritten`] is returned only once, and then counts as present.
     pub fn take_claim_state(&mut self) -> ClaimState {
         let state = self.claim;
         if state == ClaimState::Rewritten {
@@ -232,7 +233,8 @@ impl Points {
 }
 
 fn is_due(run: &Run<'_, '_>) -> bool {
-    // A restore finds restore points by their times. A broker with a wrong clock soon gives up its leadership.
+    // A restore finds restore points by their times, so a broker with a wrong clock must not take one. That broker soon
+    // gives up its leadership.
     if run.cx.fitness.is_clock_wrong {
         return false;
     }
@@ -267,8 +269,8 @@ fn look(run: &Run<'_, '_>) -> Job<Result<Look, BucketError>> {
     })
 }
 
-/// Gives up the bucket to a successor. The proposal needs no retry: if it is lost, the next attempt detects the
-/// successor again, from the same evidence or from a later restore point.
+/// Gives up the bucket to a successor. The proposal needs no retry: if the proposal is lost, the next attempt detects
+/// the successor again, from the same evidence or from a later restore point.
 fn supersede(run: &mut Run<'_, '_>, by: Successor) -> String {
     run.propose(BucketChange::Superseded { generation: run.record.generation, by });
     "another cluster writes to the bucket".into()

@@ -3,7 +3,7 @@
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::backoff::Backoff;
 
-/// The default value means that nothing has failed.
+/// The backoff state of one kind of work. The default value means that nothing has failed.
 #[derive(Debug, Default)]
 pub(super) struct Retry {
     retry_at: Monotonic,

@@ -67,7 +67,7 @@ impl Roots {
         self.reports.get(&lane).is_some_and(|(_, report)| report.repaired == round)
     }
 
-    /// A lane repeats its alarm in each response.
+    /// Takes the alarms from the lanes' last responses. A lane repeats its alarm in each response.
     pub fn take_alarms(&mut self) -> Vec<(LaneId, Alarm)> {
         self.reports
             .iter_mut()

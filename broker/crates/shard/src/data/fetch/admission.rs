@@ -79,13 +79,15 @@ impl Fetches {
 }
 
 impl FetchJob {
-    /// Bytes that the next read may add to the reply. They stay in memory until the client has read them.
+    /// Returns the number of bytes that the next read may add to the reply. Those bytes stay in memory until the client
+    /// has read them.
     pub(super) fn room_for_read(&mut self, cx: &Cx<'_>, is_cold: impl FnOnce() -> bool) -> usize {
         let room = cx.room_for(&self.loan);
         let has_only_reserve = room <= READ_BYTES_MIN.max(cx.small_bytes());
         self.reserve_bytes = has_only_reserve.then_some(room);
 
-        // The size of a batch on disk is unknown until it is read, and a single batch can exceed the whole reserve.
+        // A client that is down to its memory reserve may not read from disk. The size of a batch on disk is unknown
+        // until it is read, and a single batch can exceed the whole reserve.
         if has_only_reserve && is_cold() { 0 } else { room.saturating_sub(self.bytes) }
     }
 

@@ -3,7 +3,7 @@
 //! A pass takes the batches that the logs have already loaded, and never waits for one. At the end of the pass, each
 //! log receives all of its cold partitions together and starts loads for them. A fetch that already has records is
 //! answered in the meantime, and the next fetch finds the loaded batches. A fetch without records becomes a long poll,
-//! which its loads wake just as a new record would.
+//! and a finished load wakes it just as a new record would.
 
 use corelog_api::{FetchDialect, SubFetchKind};
 use corelog_base::io::jobs::JobId;
@@ -17,8 +17,8 @@ use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// After this many attempts, a fetch issues its own disk read. Loads fail to serve it this often only when memory is
-/// very short.
+/// After this many attempts, a fetch issues its own disk read. Loads fail to serve a fetch this often only when memory
+/// is very short.
 const ATTEMPTS_MAX: u8 = 3;
 
 /// The state of a fetch's cold reads.
@@ -31,7 +31,7 @@ pub(super) struct ColdReads {
     /// Number of passes that were run in the expectation of finding loaded batches.
     attempts: u8,
     /// Whether the fetch skips waiting for loads, because another part of its request has records or the shard needs
-    /// its memory.
+    /// the fetch's memory.
     is_hurried: bool,
 }
 
@@ -67,7 +67,7 @@ impl ColdReads {
         true
     }
 
-    /// Detaches this fetch from its loads. They continue, but no longer wake it.
+    /// Detaches this fetch from its loads. The loads continue, but no longer wake the fetch.
     #[inline]
     pub fn leave_loads(&mut self, lanes: &mut Lanes, fetch: JobId) {
         while let Some(AwaitedLoad { lane, load }) = self.awaited.pop() {
@@ -100,7 +100,8 @@ impl FetchJob {
         let (id, _) = partition;
         let loaded = log.read_loaded(&mut cx.io(), source, id, offset, bytes_max, &mut self.pieces);
         if let (ColdSource::Bucket, Some(Read::Ready { bytes })) = (source, loaded) {
-            // One load may serve several accounts, so each account is charged when its fetch takes the loaded bytes.
+            // One load may serve several accounts, so each account is charged only when its own fetch takes the loaded
+            // bytes.
             cx.work.add(cost::bucket_read(bytes.into()));
         }
 
@@ -120,7 +121,7 @@ impl FetchJob {
         loaded
     }
 
-    /// Whether to reply after a complete pass, regardless of what its loads may still deliver.
+    /// Whether the fetch should reply after a complete pass, regardless of what its loads may still deliver.
     fn has_answer(&self, cx: &Cx<'_>, cold_lanes: &[ColdLane]) -> bool {
         // A client with cold records is behind, so it does not wait for `bytes_min`.
         let mut partitions = cold_lanes.iter().flat_map(|cold| &cold.partitions);
@@ -135,7 +136,7 @@ impl FetchJob {
             || self.dialect.sub_fetch() != SubFetchKind::First
     }
 
-    /// Whether the fetch waits for the bucket even though it is due.
+    /// Whether the fetch waits for the bucket even though its reply is due.
     ///
     /// Without this wait, a polling native client would ask over and over until the load has finished. Such a client
     /// waits only if all partitions in its fetch are cold. A Kafka client never waits, because its session may have
@@ -185,7 +186,8 @@ impl FetchHandler<'_> {
             return (job.cold.attempts <= ATTEMPTS_MAX).then_some(PassEnd::Repeat);
         }
 
-        // The deadline bounds the wait for new records and for the bucket. As in Kafka, it does not bound a disk read.
+        // The deadline limits the wait for new records and for the bucket. As in Kafka, the deadline does not apply to
+        // a disk read.
         job.cold.awaited = loads;
         if job.cold.awaits_disk() {
             let bytes = (job.fetch.bytes_max as usize).min(cx.room_for(&job.loan) / 4);

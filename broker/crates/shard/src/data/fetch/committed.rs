@@ -10,8 +10,8 @@ use corelog_protocol::message::AbortedRange;
 
 /// Bytes of an aborted range in a native reply.
 pub const RANGE_BYTES: usize = 32;
-/// A read stops before it would exceed this many ranges, so that a partition's ranges fit into the space that its
-/// batches leave in a frame.
+/// Maximum number of aborted ranges per read. A read stops early rather than exceed it, so that a partition's ranges
+/// fit into a frame along with the partition's batches.
 const RANGES_MAX: usize = 1_024;
 
 /// Trims a completed read, which consists of `bytes` bytes in the pieces starting at index `first`. Returns the number

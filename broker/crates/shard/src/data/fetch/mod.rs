@@ -55,7 +55,7 @@ const CONTROL_BYTES: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FetchWait {
-    /// Not waiting. The fetch runs in this step or the next turn.
+    /// The fetch is not waiting, and runs in this step or the next turn.
     No,
     /// Waiting for a dedicated read. `None` means that the log had too many reads in flight, so the read must be
     /// retried.
@@ -79,7 +79,7 @@ struct FetchJob {
     dialect: FetchDialect,
     deadline: Monotonic,
     waiting: FetchWait,
-    /// Number of the current long poll. Waiter lists may still name an earlier one, which is then ignored.
+    /// Number of the current long poll. Waiter lists may still name an earlier long poll, which is then ignored.
     wait_number: u32,
     /// Number of leading partitions whose waiter lists include the current long poll.
     awaited_count: usize,
@@ -95,7 +95,7 @@ struct FetchJob {
     /// Set when an entry did not fit into the reply. The remaining partitions are skipped, because each of those reads
     /// could be wasted.
     is_full: bool,
-    /// The pass waited for the disk, so partitions read earlier may have grown.
+    /// Set if the pass has waited for the disk, in which case the partitions that it read earlier may have grown.
     is_stale: bool,
     /// Bytes that must be committed before the fetch runs again.
     missing_bytes: u64,
@@ -104,7 +104,7 @@ struct FetchJob {
     _permit: Charge,
     /// Limit on the record bytes in the reply. Set only while the client is down to its memory reserve.
     reserve_bytes: Option<usize>,
-    /// Upper bound on the bytes of the read in flight. They are included in the loan.
+    /// Upper bound on the size of the read in flight, in bytes. These bytes are included in the loan.
     read_bytes: usize,
     cold: cold::ColdReads,
 }
@@ -131,8 +131,8 @@ impl FetchJob {
         self.is_forced || self.deadline <= cx.now.monotonic
     }
 
-    /// Whether this lane's leader redirects the reader to a follower in the reader's rack. If a follower refuses a
-    /// reader, the reader comes back to the leader, so only a follower that has kept up for a while is chosen.
+    /// Whether this lane's leader redirects the reader to a follower in the reader's rack. Only a follower that has
+    /// kept up for a while is chosen, because a reader that a follower refuses has to come back to the leader.
     fn has_closer_follower(&self, cx: &Cx<'_>, lane: &Lane, partition: PartitionId) -> bool {
         let FetchDialect::Kafka { rack: Some(rack), .. } = &self.dialect else { return false };
         let follower = cx.view.follower_node_in_rack(partition, rack);
@@ -189,8 +189,8 @@ enum ReadStep {
     Damaged(DamagedRead),
 }
 
-/// A read that hit a corrupt entry. The caller decides whether another replica can serve the read, and repairs this
-/// replica.
+/// A read that hit a corrupt entry. The caller decides whether another replica can serve the read, and starts repairing
+/// this replica.
 pub(crate) struct DamagedRead {
     pub fetch: JobId,
     pub lane: LaneIndex,
@@ -350,7 +350,7 @@ impl FetchHandler<'_> {
         Some(ReadStep::Waiting)
     }
 
-    /// Adds a completed read to the result of the current partition. Its pieces start at index `before`.
+    /// Adds a completed read to the result of the current partition. The read's pieces start at index `before`.
     fn take_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -523,7 +523,7 @@ impl FetchHandler<'_> {
                 bounds.is_none_or(|bounds| bounds.high_watermark != found.committed_end)
             });
 
-        // A long poll holds no records, which would pin their buffers. The next pass reads them again.
+        // A long poll holds no records, because they would pin their buffers. The next pass reads the records again.
         for piece in job.pieces.drain(..) {
             cx.memory.release(piece.slot);
         }
@@ -586,7 +586,7 @@ impl FetchHandler<'_> {
         };
 
         job.waiting = FetchWait::No;
-        // A client that reads from the disk is behind. It gets this data now instead of waiting for new records.
+        // A client that reads from the disk is behind, so it gets this data now instead of waiting for new records.
         job.is_forced |= matches!(read, Read::Ready { bytes: 1.. });
         job.end_reservation(cx);
 

@@ -22,7 +22,8 @@ impl FetchHandler<'_> {
         // far.
         job.reserve_for_read(cx, job.bytes);
 
-        // Even a fetch that is due may end up waiting for a load.
+        // Join the waiter lists even if the fetch's reply is due, because the fetch may still end up waiting for a
+        // load.
         if job.bytes < job.fetch.bytes_min.max(1) as usize {
             let count = job.found.len();
             self.enter_waiter_lists(id, count);

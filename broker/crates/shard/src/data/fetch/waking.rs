@@ -43,7 +43,7 @@ impl Fetches {
                 fetches.get_mut(waiter.fetch).filter(|job| job.is_in_wait(waiter.wait_number));
             let Some(job) = job.filter(|job| job.missing_bytes > 0) else { return false };
             job.missing_bytes = job.missing_bytes.saturating_sub(u64::from(bytes));
-            // A fetch that is in the middle of a pass notices this when the pass ends.
+            // A fetch that is in the middle of a pass notices the new records when the pass ends.
             if job.missing_bytes == 0 && job.waiting == FetchWait::Records {
                 ready.push_back(waiter.fetch);
             }

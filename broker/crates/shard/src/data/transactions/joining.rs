@@ -43,12 +43,12 @@ const TOO_MANY_WRITES: Refusal = Refusal {
     ..OVERLOADED
 };
 
-/// A producer id as used by one principal. Any reader can learn an id, so another principal's writes must not block the
-/// owner's.
+/// A producer id as used by one principal. Any reader can learn a producer id, so another principal's writes with the
+/// same id must not block the owner's writes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Writer {
     producer: ProducerId,
-    /// Unknown for all unauthenticated clients.
+    /// The principal's account. All unauthenticated clients share the unknown account.
     login: Account,
 }
 
@@ -74,7 +74,7 @@ pub(super) struct WriteQueue {
 
 #[derive(Clone, Copy, Debug)]
 struct Question {
-    /// Distinguishes a refusal of this request from a refusal of an earlier one.
+    /// Identifies this request, so that its refusal can be distinguished from the refusal of an earlier request.
     token: u64,
     again_at: Monotonic,
 }
@@ -289,7 +289,7 @@ impl Participant {
             return;
         }
 
-        // Many joins may be in flight concurrently, so check the capacity again. If there is none, the next pass
+        // Many joins may be in flight concurrently, so check the capacity again. If no capacity is left, the next pass
         // refuses the write.
         let Some(write) = queue.writes.front() else { return };
         let owner =
@@ -299,8 +299,8 @@ impl Participant {
             return;
         }
 
-        // Rule 1: the transaction may have ended since the coordinator sent this reply. If the lane joined it now, no
-        // further decision would arrive, and the transaction would stay open here forever.
+        // Rule 1: the transaction may have ended since the coordinator sent this reply. If the lane joined the
+        // transaction now, no further decision would arrive, and the transaction would stay open here forever.
         let is_current = journal_end >= transactions.decided_end(producer.id);
         let deadline = Wall(cx.now.wall.0.saturating_add(remaining_ms.into()));
         let join = TransactionEntry::Join {

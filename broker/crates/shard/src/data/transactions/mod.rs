@@ -66,7 +66,7 @@ const NOT_COMMITTED: Refusal = Refusal::new(
 #[derive(Debug, Default)]
 pub(crate) struct Participants {
     lanes: BTreeMap<LaneIndex, Participant>,
-    /// `None` while no lane has anything to retry or expire.
+    /// Time of the next tick. `None` while no lane has anything to retry or expire.
     tick_at: Option<Monotonic>,
 }
 
@@ -81,7 +81,7 @@ struct Participant {
     decisions: VecDeque<Decision>,
     /// The transactions between `End` and `Done`, each with the journals that have received its outcome so far.
     endings: BTreeMap<ProducerId, Journals>,
-    /// Oldest first.
+    /// The replies that are waiting for a commit, oldest first.
     held: VecDeque<Held>,
 }
 
@@ -181,7 +181,8 @@ impl Participant {
 }
 
 impl Participants {
-    /// Whether there is any work to do at the end of this step. A new leader finds its work in the log.
+    /// Whether there is any work to do at the end of this step. A new leader has no pending work in memory yet, so this
+    /// also checks the logs for unfinished transactions.
     #[inline]
     pub fn has_work(&self, now: Monotonic, lanes: &Lanes) -> bool {
         match self.tick_at {
@@ -258,7 +259,7 @@ pub(crate) fn faults(cx: &Cx<'_>, lanes: &Lanes) -> Vec<Fault> {
     faults
 }
 
-/// Borrows what a transaction may change in a lane.
+/// Borrows the lane state that a transaction may change.
 pub(crate) struct ParticipantHandler<'a> {
     pub participants: &'a mut Participants,
     pub groups: &'a mut Groups,
@@ -314,7 +315,7 @@ impl ParticipantHandler<'_> {
                 continue;
             }
             self.participants.follow_leadership(cx, self.connections, self.lanes, lane);
-            // Take the participant out of the map, because advancing it borrows everything else.
+            // Take the participant out of the map, because advancing the participant borrows all other state.
             if let Some(mut participant) = self.participants.lanes.remove(&lane) {
                 self.advance_lane(cx, lane, &mut participant, is_tick);
                 needs_tick |= participant.has_work() || !participant.queues.is_empty();

@@ -12,7 +12,7 @@ use corelog_protocol::ids::PartitionId;
 use crate::Cx;
 use crate::lanes::lane::Lane;
 
-/// A new transaction needs an item for itself, and one for its first partition.
+/// Number of table items that a new transaction needs: one for the transaction itself, and one for its first partition.
 pub(super) const JOIN_ITEMS: usize = 2;
 
 const NO_ROOM: Refusal = Refusal::retry_soon(

@@ -84,7 +84,7 @@ enum Stage {
     Writing,
     /// All parts of an atomic write are appended, or one has failed.
     Decided(Result<(), Refusal>),
-    /// Its `End` is appended, too.
+    /// The `End` of an atomic write is appended.
     Ending(Result<(), Refusal>),
 }
 
@@ -487,7 +487,7 @@ fn batch_of_part(
     })
 }
 
-/// Separates a refusal, which ends a write, from the reasons why a write has to wait.
+/// Separates a refusal, which ends a write, from the halts that only make the write wait.
 fn refusal_as_result(result: Result<(), Halt>) -> Result<Result<(), Refusal>, Halt> {
     match result {
         Err(Halt::Refused(refusal)) => Ok(Err(refusal)),

@@ -1,4 +1,5 @@
-//! Tracks, for each connection with watches, the changes not yet reported to it and its waiting request.
+//! Keeps an inbox for each connection with watches. The inbox holds the connection's waiting request and the changes
+//! that have not been reported yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -38,7 +39,8 @@ struct Inbox {
     /// The shards whose tables may refer to the connection.
     shards: BTreeSet<ShardId>,
     changed: BTreeSet<PartitionId>,
-    /// The next reply continues from here, so that no partition is starved when a reply cannot list them all.
+    /// The last partition that was reported. The next reply continues from there, so that no partition is starved when
+    /// a reply cannot list all changes.
     last_reported: PartitionId,
     /// Set if a change may go unreported. The client is informed through a refusal.
     failure: Option<Refusal>,

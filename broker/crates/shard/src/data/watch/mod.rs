@@ -34,7 +34,7 @@ use crate::step::loan::Loan;
 use crate::step::message::{ShardMessage, WatchMessage};
 use crate::wire::{Connections, rights};
 
-/// Limits for one step. The rest continues in the next turn.
+/// Maximum numbers of checks and of replies in one step. The remaining work continues in the next turn.
 const CHECKS_PER_STEP: usize = 1_024;
 const REPLIES_PER_STEP: usize = 64;
 
@@ -75,7 +75,7 @@ pub(crate) struct WatchHandler<'a> {
     pub watches: &'a mut Watches,
 }
 
-/// The connection side.
+/// Methods for the shard that has the connection.
 impl WatchHandler<'_> {
     pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, watch: Watch) {
         let conn = caller.conn().expect("a watch is never forwarded");
@@ -93,7 +93,7 @@ impl WatchHandler<'_> {
             return self.connections.refuse(cx, caller, refusal);
         }
 
-        // A connection can have only one waiting request, so this one completes the previous one.
+        // A connection can have only one waiting request, so answer its previous request now.
         self.answer(cx, conn);
         let wait = Nanos::from_millis(watch.wait_max_ms.min(FETCH_WAIT_MS_MAX).into());
         self.watches.inboxes.wait(conn, caller, cx.now.monotonic + wait);
@@ -147,7 +147,7 @@ impl WatchHandler<'_> {
         self.forget(cx, conn);
     }
 
-    /// Frees a connection's watches. Its inbox stays until the client has been informed through a refusal.
+    /// Frees a connection's watches. The connection's inbox stays until the client has been informed through a refusal.
     pub fn recall(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         self.watches.inboxes.fail(conn, NO_ROOM);
         for shard in self.watches.inboxes.take_shards(conn) {
@@ -163,7 +163,7 @@ impl WatchHandler<'_> {
     }
 }
 
-/// Both sides.
+/// Methods for both the connection's shard and the partition's shard.
 impl WatchHandler<'_> {
     /// Reports the partitions that have changed, and answers the requests that are due.
     #[inline(never)]
@@ -214,7 +214,7 @@ impl WatchHandler<'_> {
     }
 }
 
-/// The partition side.
+/// Methods for the shard that has the partition.
 impl WatchHandler<'_> {
     /// Watches the partitions on which a fetch would wait, and reports the others immediately.
     fn add(&mut self, cx: &mut Cx<'_>, watcher: Watcher, loan: &Loan, watch: &Watch) {

@@ -17,7 +17,8 @@ use crate::lanes::lane::ReadRole;
 use crate::step::loan::Loan;
 use crate::{Cx, LaneIndex};
 
-/// Equal to the typical wait of a long poll, so a sweep notices a change no later than a long poll would have.
+/// Interval between sweeps. It equals the typical wait of a long poll, so a sweep notices a change no later than a long
+/// poll would have.
 const SWEEP_INTERVAL: Nanos = Nanos::from_millis(500);
 
 /// Estimated heap bytes, assuming half-empty map nodes. The first constant is for one watch, which is stored in both
@@ -60,7 +61,7 @@ pub(super) struct Table {
     by_watcher: BTreeMap<Watcher, Watching>,
     watch_count: usize,
     held_bytes: usize,
-    /// `None` while no partition is watched.
+    /// Time of the next sweep. `None` while no partition is watched.
     sweep_at: Option<Monotonic>,
     /// The last partition that the current sweep has checked.
     swept: Option<PartitionId>,
@@ -68,7 +69,7 @@ pub(super) struct Table {
 
 #[derive(Debug)]
 struct Watched {
-    /// The state when the oldest of these watches began.
+    /// The partition's state when its oldest watch began.
     state: ReadState,
     watchers: BTreeSet<Watcher>,
 }

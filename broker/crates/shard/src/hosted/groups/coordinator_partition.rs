@@ -111,13 +111,14 @@ pub fn execute(
     if let Some(refusal) = journal_refusal(coordinator, journal, appender, &account)
         .or((!cx.can_hold(0)).then_some(OVERLOADED))
     {
-        // Members keep their sessions while the log refuses the journal, and while memory is short.
+        // The journal cannot grow, because the log refuses it or memory is short. Only heartbeats that renew a session
+        // are still accepted, so that members keep their sessions.
         if renewed_epoch.is_none() {
             return Err(refusal);
         }
-        // While the journal cannot grow, a renewing member gets no new partitions. That would need a new epoch, and the
-        // member's session would end if the epoch could not be committed. These heartbeats therefore add only a bounded
-        // number of records.
+        // While the journal cannot grow, a renewing member gets no new partitions. A new assignment would need a new
+        // epoch, and the member's session would end if the epoch could not be committed. These heartbeats therefore add
+        // only a bounded number of records.
         context.may_grow = false;
     }
 
@@ -181,7 +182,8 @@ pub fn execute_kafka(
     let mut context = context.clone();
     match shortage {
         Some(refusal) if renewed_epoch.is_none() => return Err(refusal),
-        // Like native members, KIP-848 members keep their sessions but get no new partitions.
+        // While the journal cannot grow, KIP-848 members keep their sessions but get no new partitions, like native
+        // members.
         Some(_) => context.may_grow = false,
         None => {}
     }
@@ -207,7 +209,8 @@ pub fn execute_kafka(
     hold(cx, replies, journal, caller, result.map(Reply::from)).map(|()| None)
 }
 
-/// Also returns `None` if the coordinator has parked the request.
+/// Executes a request of the classic protocol. Returns the reply if it needs no commit, or `None` if the host holds the
+/// reply or the coordinator has parked the request.
 fn execute_classic(
     coordinator_partition: &mut CoordinatorPartition,
     parked: &mut Parked,
@@ -220,7 +223,8 @@ fn execute_classic(
     let Serving { machine: coordinator, journal, appender, replies } =
         coordinator_partition.serving().ok_or(LOADING)?;
     let account = context.subject.account();
-    // Members keep their sessions while the log refuses the journal, and while memory is short.
+    // Heartbeats are accepted even while the log refuses the journal or memory is short, so that members keep their
+    // sessions.
     let is_heartbeat = matches!(request, ClassicRequest::Heartbeat(_));
     cx.counters.group_heartbeats += u64::from(is_heartbeat);
     if !is_heartbeat

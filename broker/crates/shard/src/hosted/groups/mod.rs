@@ -39,7 +39,7 @@ use crate::{Cx, LaneIndex};
 /// Interval at which new coordinator partitions are loaded, idle groups are swept, and overdue replies fail.
 const TICK: Nanos = Nanos::from_millis(200);
 /// The subscriptions of a classic group may take an eighth of the shard's budget, within these bounds. Each rebalance
-/// writes them all, and must be committed before a held reply times out.
+/// writes all subscriptions, and that write must be committed before a held reply times out.
 const CLASSIC_BYTES_MIN: usize = 4 << 20;
 const CLASSIC_BYTES_MAX: usize = 32 << 20;
 /// Once a step has replayed or appended this many bytes, it does not start on another coordinator partition.
@@ -50,7 +50,7 @@ const STEP_BYTES: usize = 64 << 10;
 pub(crate) struct Groups {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
-    /// The partition ids of `__transactions`, which are likewise closed to clients.
+    /// The partition ids of `__transactions`. Like the group coordinator partitions, they are closed to clients.
     transaction_coordinator_partitions: Option<RangeInclusive<PartitionId>>,
     coordinator_partitions: BTreeMap<PartitionId, CoordinatorPartition>,
     parked: Parked,
@@ -62,7 +62,8 @@ pub(crate) struct Groups {
     deferred_coordinator_partition: Option<usize>,
     /// When a replay or a deferred coordinator partition has to continue, if that is before the next tick.
     continue_at: Option<Monotonic>,
-    /// Total time by which ticks were late. Session timers do not advance while the process is paused.
+    /// Total time by which ticks were late. It is subtracted from the session clock, so that session timers do not
+    /// advance while the process is paused.
     paused: Nanos,
     wall: WallWatch,
     budget: WorkBudget,
@@ -122,7 +123,7 @@ impl Groups {
                 .is_some_and(|coordinator_partitions| coordinator_partitions.contains(&partition))
     }
 
-    /// When the groups need their next step. `None` as long as the cluster has never had a group.
+    /// The time at which the groups need their next step. `None` if the cluster has never had a group.
     pub fn next_tick(&self) -> Option<Monotonic> {
         (!self.partitions.is_empty())
             .then(|| self.continue_at.map_or(self.tick_at, |at| at.min(self.tick_at)))
@@ -159,7 +160,7 @@ impl Groups {
             );
             self.last_served = id;
             cx.counters.group_slices += 1;
-            // This makes the end of the step account for the memory that the groups have allocated.
+            // Mark the groups as busy, so that the end of the step accounts for the memory that they have allocated.
             self.is_busy = true;
         }
 
@@ -182,7 +183,7 @@ impl Groups {
         }
     }
 
-    /// Adds the coordinators' latest work to that of the step (I25), and returns it.
+    /// Adds the coordinators' latest work to the step's work (I25), and returns the amount added.
     fn count_work(&self, cx: &mut Cx<'_>) -> u64 {
         let work = self.budget.take_work();
         cx.work.add(work.units);
@@ -312,7 +313,7 @@ fn fault_of(name: Box<str>, problem: Problem) -> Fault {
     }
 }
 
-/// Borrows what group requests may change.
+/// Borrows the state that group requests may change.
 pub(crate) struct GroupsHandler<'a> {
     pub groups: &'a mut Groups,
     pub connections: &'a mut Connections,
@@ -338,7 +339,7 @@ impl GroupsHandler<'_> {
         }
     }
 
-    /// Returns the reply if it needs no commit, or `None` if the host holds it.
+    /// Executes a request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
     fn execute(
         &mut self,
         cx: &mut Cx<'_>,
@@ -387,7 +388,7 @@ impl GroupsHandler<'_> {
         }
     }
 
-    /// Returns the reply if it needs no commit, or `None` if the host holds it.
+    /// Executes a Kafka request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
     fn execute_kafka(
         &mut self,
         cx: &mut Cx<'_>,
@@ -468,7 +469,8 @@ impl GroupsHandler<'_> {
         self.groups.coordinator_partitions.values_mut().for_each(|coordinator_partition| {
             coordinator_partition.cancel(cx, self.connections, callers)
         });
-        // A rebalance may last for days, and the shard that forwarded a request keeps it until it gets a result.
+        // Refuse the parked requests now. A rebalance may last for days, and a shard that has forwarded a request keeps
+        // it in memory until a result arrives.
         while let Some(&caller) = self.groups.parked.range(callers.range()).next() {
             self.groups.parked.remove(&caller);
             self.connections.refuse(cx, caller, CANCELED);

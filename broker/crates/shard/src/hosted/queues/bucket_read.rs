@@ -12,7 +12,8 @@ use crate::Cx;
 use crate::hosted::reader::Reader;
 use crate::lanes::lane::{Lane, ReadOwner};
 
-/// A first read needs about ten sequential requests, each taking tens of milliseconds.
+/// A bucket read counts as slow after this time. A first read needs about ten sequential requests, each taking tens of
+/// milliseconds.
 const SLOW_AFTER: Nanos = Nanos::from_secs(1);
 
 #[derive(Debug)]
@@ -20,9 +21,9 @@ pub struct BucketRead {
     wanted: WantedRead,
     begun_at: Monotonic,
     reader: Reader,
-    /// The worker that began the read, which pays for it. The read continues even if that worker disconnects.
-    /// Otherwise, workers that open a new connection for each fetch would never receive an evicted job, nor learn that
-    /// the bucket is slow.
+    /// The worker that began the read, and pays for it. The read continues even if that worker disconnects. Otherwise,
+    /// workers that open a new connection for each fetch would never receive an evicted job, nor learn that the bucket
+    /// is slow.
     payer: Requester,
 }
 

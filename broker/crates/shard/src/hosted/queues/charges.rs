@@ -12,14 +12,14 @@ use corelog_base::account::{Account, Charge, Use, share};
 
 use crate::Cx;
 
-/// A window is never smaller than this, so that its queue makes progress.
+/// Minimum size of a queue's window of cached records, so that the queue always makes progress.
 const WINDOW_BYTES_MIN: usize = 16 << 10;
 
 #[derive(Debug)]
 pub struct QueueCharges {
-    /// Leases, retries, delays and keys, as stored state.
+    /// The charge for leases, retries, delays and keys, which count as stored state.
     state: Charge,
-    /// Records that could be read again, as borrowed memory.
+    /// The charge for cached records that could be read again, which count as borrowed memory.
     cache: Charge,
     payer: Payer,
 }
@@ -41,7 +41,7 @@ impl QueueCharges {
     }
 
     /// Called when a worker asks for jobs. The first worker's account takes over the queue's charges. The superuser
-    /// never does, because it may use the memory reserve, so the queue's other workers would no longer be limited by
+    /// never takes them over. It may use the memory reserve, so the queue's other workers would no longer be limited by
     /// any share.
     pub fn on_worker(&mut self, worker: &Subject) {
         if self.payer == Payer::FirstWorker || *worker == Subject::Superuser {

@@ -74,7 +74,8 @@ pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Resu
     lanes.into_iter().try_for_each(|lane| find_target(metadata, name, lane).map(drop))
 }
 
-/// Checks a share group's new configs. They apply to all topics, so a dead-letter topic must be usable from every lane.
+/// Checks a share group's new configs. The configs apply to all topics, so a dead-letter topic must be usable from
+/// every lane.
 pub fn check_group_configs(
     metadata: &State,
     group: &str,
@@ -226,7 +227,7 @@ impl DeadLetters {
     }
 
     fn ask(&mut self, now: Monotonic, change: Change) {
-        // All queues of the partition may ask within the same run.
+        // The backoff applies between runs. Within one run, all queues of the partition may ask for a partition.
         if !self.changes.is_empty() || self.asked_at.is_none_or(|at| at + ASK_PAUSE <= now) {
             self.asked_at = Some(now);
             self.changes.push(change);

@@ -1,5 +1,5 @@
-//! Passes the entries of a read to a queue, up to the amount that one step may unpack. The queue requests the rest
-//! again.
+//! Passes the entries of a read to a queue, up to the amount that one step may unpack. The queue requests the remaining
+//! entries again later.
 //!
 //! For a costly batch, the helper thread extracts an excerpt. To the queue, this looks as if the log contained several
 //! short batches.
@@ -31,7 +31,7 @@ pub struct CostlyBatch {
     from: Offset,
     entry: EntryHeader,
     body: Vec<u8>,
-    /// See [`records_position`].
+    /// Position of the batch's first record in its segment. See [`records_position`].
     position: Option<u32>,
 }
 

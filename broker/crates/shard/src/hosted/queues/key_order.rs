@@ -1,9 +1,10 @@
 //! Maintains the `Topic::has_ordered_queue` flag in the metadata. While a topic has a key-ordered queue, the controller
 //! refuses changes that move keys to other partitions.
 //!
-//! The leader of partition 0 maintains the flag, because clients configure that partition first, so it has every queue.
-//! The flag is set before an ordered queue is created, and cleared once the removal of the last one is committed. If
-//! the leader crashes in between, the flag stays set, and the operator has to force such a change.
+//! The leader of partition 0 maintains the flag, because clients configure that partition first, so partition 0 has
+//! every queue. The flag is set before an ordered queue is created, and cleared once the removal of the last one is
+//! committed. If the leader crashes in between, the flag stays set, and the operator has to force any change that moves
+//! keys.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::RECOVERING;
@@ -49,7 +50,7 @@ impl KeyOrder {
         Err(NOT_MARKED_YET)
     }
 
-    /// Records whether any queue is ordered by key, so that the flag is cleared once none is.
+    /// Records whether any queue is ordered by key, so that the flag is cleared once no ordered queue is left.
     pub fn note(&mut self, has_ordered_queue: bool) {
         if has_ordered_queue {
             self.need = Need::Queue;

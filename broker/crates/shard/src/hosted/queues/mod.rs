@@ -63,7 +63,7 @@ const UNUSED: Nanos = Nanos::from_secs(60);
 const UNUSED_WITH_INDEX: Nanos = Nanos::from_secs(25 * 3_600);
 /// A due-time index of this size (about 650 records) counts as large.
 const LARGE_INDEX_BYTES: usize = 16 << 10;
-/// Replaces `UNUSED` for queues that exceed their account's share. Another account's tool may have loaded them.
+/// Replaces `UNUSED` for queues that exceed their account's share. Another account's tool may have loaded these queues.
 const UNUSED_BEYOND_SHARE: Nanos = Nanos::from_secs(2);
 /// Maximum number of partitions that one turn takes from the schedule. Thousands of ticks can be due at the same time.
 const DUE_PER_TURN: usize = 1_024;
@@ -111,7 +111,7 @@ struct HostedPartition {
     charge: Charge,
 }
 
-/// Work that runs leave to other parts of the shard.
+/// Work that a run of the queues leaves to other parts of the shard.
 #[derive(Debug, Default)]
 pub(crate) struct FollowUp {
     /// Lanes in which a read has hit a corrupt entry.
@@ -214,7 +214,7 @@ impl HostedPartition {
         self.handler(cx, lane).expect("the replay is complete").resume(cx);
     }
 
-    /// Returns `None` during the replay.
+    /// Returns the handler for this partition's queues, or `None` during the replay.
     fn handler(&mut self, cx: &Cx<'_>, lane: &Lane) -> Option<PartitionQueuesHandler<'_>> {
         let (partition, high_watermark) = (self.next_run.partition, self.host.high_watermark(lane));
         let Serving { machine, journal, appender, replies } = self.host.serving()?;
@@ -256,7 +256,7 @@ impl HostedPartition {
     /// Remeasures this partition, and updates the shard's total and its held bytes.
     fn update_usage(&mut self, cx: &mut Cx<'_>, total: &mut Usage) {
         let mut usage = self.host.machine().usage();
-        // The factor accounts for the map nodes.
+        // The factor of 2 allows for the overhead of the map nodes.
         usage.state_bytes += 2 * size_of::<Host<PartitionQueues>>();
         usage.cached_bytes += self.host.read_bytes();
         total.update(cx, &mut self.usage, usage);
@@ -302,7 +302,7 @@ fn load<'a>(
     hosted
 }
 
-/// Borrows what queue requests may change.
+/// Borrows the state that queue requests may change.
 pub(crate) struct QueuesHandler<'a> {
     pub queues: &'a mut Queues,
     pub connections: &'a mut Connections,
@@ -359,8 +359,8 @@ impl QueuesHandler<'_> {
                 !loaded.host.machine().queues.contains_key(&*configure.queue)
             }
             (Some(_), _) | (None, QueueRequest::Delete(_)) => false,
-            // Queues may always be loaded up to an eighth of the capacity. Groups may have used up all of it, but
-            // existing queues must still come back after a failover.
+            // Queues may always be loaded until their state reaches an eighth of the capacity. Groups may have used up
+            // the whole capacity, but existing queues must still come back after a failover.
             (None, _) => usage.state_bytes >= cx.ledgers.stored.capacity() / 8,
         };
         if needs_room && cx.ledgers.stored.room(&account) == 0 {

@@ -43,13 +43,13 @@ use crate::wire::Connections;
 
 /// Minimum size of one read of a queue's records.
 const READ_BYTES_MIN: usize = 16 << 10;
-/// Runs are at most 200 ms apart. A longer pause means that the process was stopped, or that the journal accepted no
-/// changes.
+/// Longest normal time between two runs, which are scheduled at most 200 ms apart. A longer pause means that the
+/// process was stopped, or that the journal accepted no changes.
 const PAUSE_MAX: Nanos = Nanos::from_millis(250);
 
 #[derive(Debug, Default)]
 pub struct PartitionQueues {
-    /// The durable states during the replay. Empty afterwards.
+    /// The queues' durable states, as rebuilt by the replay so far. Empty after the replay.
     replayed: Replay,
     pub queues: BTreeMap<Arc<str>, ActiveQueue>,
     pub deleted: DeletedQueues,
@@ -80,7 +80,8 @@ pub struct ActiveQueue {
     bucket_read: Option<BucketRead>,
     stall: Stall,
     problems: Problems,
-    /// The metadata version from which the queue got its group configs. `None` means that they must be reapplied.
+    /// The metadata version from which the queue got its group configs. `None` means that the configs must be
+    /// reapplied.
     configs_version: Option<u64>,
 }
 
@@ -213,10 +214,10 @@ impl ActiveQueue {
     }
 }
 
-/// A reply while it is held.
+/// A reply that the host is holding until a commit.
 #[derive(Debug)]
 pub enum PendingReply {
-    /// The lease timer starts when the reply is sent.
+    /// A reply that leases records. The lease timer starts when the reply is sent.
     Lease {
         queue: Arc<str>,
         grant: Grant,
@@ -400,7 +401,8 @@ impl PendingReply {
     }
 }
 
-/// Borrows what the queues of one partition may change, once they are replayed. Its requests are in `requests`.
+/// Borrows the state that the queues of one partition may change, once they are replayed. The methods that execute
+/// requests are in `requests`.
 pub struct PartitionQueuesHandler<'a> {
     pub state: &'a mut PartitionQueues,
     pub context: Context<'a>,
@@ -493,7 +495,7 @@ impl PartitionQueuesHandler<'_> {
         for active in self.state.queues.values_mut() {
             active.follow_group_configs(cx.view.state(), self.context.partition);
             let ActiveQueue { queue, waiters, workers, charges, .. } = active;
-            // No worker could renew its leases during the pause, and that must not count against their jobs.
+            // No worker could renew its leases during the pause, so the pause must not count against the workers' jobs.
             if pause > PAUSE_MAX {
                 let lost = Nanos(pause.0 - PAUSE_MAX.0);
                 queue.prolong_leases(lost);
@@ -534,7 +536,8 @@ impl PartitionQueuesHandler<'_> {
         let offsets = match fed {
             Ok(()) => return,
             Err(NotFed::Unreadable(offsets)) => offsets,
-            // The copy reuses the memory budget of the read, which is dropped here.
+            // The helper thread's copy of the batch takes over the memory budget of the read, whose result is dropped
+            // here.
             Err(NotFed::Costly(batch)) => {
                 let bytes = batch.bytes();
                 let (task, opening) =

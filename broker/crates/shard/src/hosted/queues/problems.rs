@@ -8,7 +8,8 @@ use corelog_health::report::Fault;
 
 use crate::Cx;
 
-/// A queue is often out of memory for a moment, until its workers have finished a few jobs.
+/// Time for which a queue must be out of memory before that is reported. A queue is often out of memory for a moment,
+/// until its workers have finished a few jobs.
 const OUT_OF_MEMORY_AFTER: Nanos = Nanos::from_secs(10);
 /// How long the health check reports lost jobs.
 const LOSS_REPORTED_FOR: Nanos = Nanos::from_secs(600);
@@ -59,7 +60,7 @@ impl Problems {
         self.out_of_memory_since.is_some() || self.expired.recent + self.unreadable.recent > 0
     }
 
-    /// `index` is the partition's number within its topic.
+    /// Returns the queue's problems. `index` is the partition's number within its topic.
     pub fn faults(&self, cx: &Cx<'_>, topic: &Topic, index: u32, name: &str) -> Vec<Fault> {
         let now = cx.now.monotonic;
         let mut faults = Vec::new();
@@ -74,7 +75,8 @@ impl Problems {
             }
         }
 
-        // Compaction removes only jobs that a later one replaces, which is the purpose of such a topic.
+        // In a compacted topic, removed jobs do not count as lost. Compaction removes only jobs that a later job
+        // replaces, which is the purpose of a compacted topic.
         let expired =
             if topic.settings.cleanup.policy.compacts() { 0 } else { self.expired.recent };
         let records = expired + self.unreadable.recent;

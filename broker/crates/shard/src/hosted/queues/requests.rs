@@ -147,7 +147,7 @@ impl PartitionQueuesHandler<'_> {
         if let Some(worker) = worker.filter(|_| !lost.is_empty()) {
             waiters.on_replies_lost(worker, &lost);
             queue.on_replies_lost(&mut self.context, worker, lost);
-            // The reply tells the worker that its report of lost replies was applied. A deposed leader must not say
+            // The reply tells the worker that its report of lost replies was applied. A deposed leader must not confirm
             // that, so make the reply wait for a commit.
             if fetch.acks.is_empty() && fetch.records_max == 0 {
                 self.context.write_barrier();
@@ -184,7 +184,7 @@ impl PartitionQueuesHandler<'_> {
         Ok(None)
     }
 
-    /// The outer error means that the watch is not admitted.
+    /// Executes a watch request. The outer error means that the watch is not admitted.
     fn watch(
         &mut self,
         cx: &Cx<'_>,
@@ -203,7 +203,7 @@ impl PartitionQueuesHandler<'_> {
             active.waiters.add_watch(self.context.now.monotonic, caller, watch.wait_ms, charge);
             return Ok(Ok(None));
         }
-        // The account has too many watches, but refuse this one only if it would have to wait. An idle worker fetches
+        // The account has too many watches, but refuse this watch only if it would have to wait. An idle worker fetches
         // only after a watch has told it that records are available.
         match active.queue.availability(&self.context) {
             Availability::Empty => Err(TOO_MANY_WATCHES),
@@ -223,8 +223,8 @@ impl PartitionQueuesHandler<'_> {
             return Err(OWN_TOPIC);
         }
 
-        // Each worker sends its settings when it starts. Settings that an existing queue ignores must not lock the
-        // worker out.
+        // Each worker sends its settings when it starts. Settings that an existing queue ignores must not cause the
+        // worker's request to be refused.
         let applies_settings = request.replace || !queues.contains_key(&*request.queue);
         // Clients configure partition 0 first, and copy its settings to the other partitions. An existing queue must be
         // able to spread to a new partition of its topic, even if its dead letters then have to wait for the operator.
@@ -320,8 +320,8 @@ impl PartitionQueuesHandler<'_> {
         changed(status)
     }
 
-    /// Deletes a queue, and replies with its last status. Its waiting requests are notified once the deletion is
-    /// committed.
+    /// Deletes a queue, and replies with its last status. The queue's waiting requests are notified once the deletion
+    /// is committed.
     fn delete(&mut self, cx: &mut Cx<'_>, request: &QueueDelete) -> Executed {
         let Some(ActiveQueue { queue, waiters, .. }) = self.state.queues.remove(&*request.queue)
         else {

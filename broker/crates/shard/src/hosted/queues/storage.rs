@@ -35,7 +35,8 @@ const NOT_CLEARED_YET: Refusal = Refusal {
     ..RECOVERING
 };
 
-/// Retriable, because the digest for a newly created queue may not have arrived yet.
+/// The refusal for a copy of a queue that partition 0 is not known to have. It is retriable, because the digest for a
+/// newly created queue may not have arrived yet.
 const NO_ORIGINAL: Refusal = Refusal {
     message: "partition 0 is not known to have this queue, and creating one needs Delete on the topic",
     ..RECOVERING
@@ -66,7 +67,7 @@ pub fn check_creator<'a>(
     if lacks_queues && is_original { Ok(()) } else { Err(NO_ORIGINAL) }
 }
 
-/// Never returns 0, which means no digest.
+/// Computes the digest of a topic's queue names. Never returns 0, which stands for no digest.
 ///
 /// With a cluster key, the digest is keyed, so that a client with read access cannot compute it. Otherwise such a
 /// client could find a queue name with the same digest as the real queues, and create that queue in a new partition.
@@ -84,7 +85,7 @@ fn mark_of(cx: &Cx<'_>, name: &str) -> Option<u64> {
     keyed_hash(cx, b"queue", name)?.first_chunk().copied().map(u64::from_le_bytes)
 }
 
-/// Returns `None` if there is no cluster key.
+/// Hashes a text with the cluster key. Returns `None` if there is no cluster key.
 fn keyed_hash(cx: &Cx<'_>, purpose: &[u8], text: &str) -> Option<[u8; 32]> {
     let security = cx.config.security.as_ref()?;
     Some(security.cluster_secret.derive(&[purpose, text.as_bytes()]))
@@ -93,8 +94,8 @@ fn keyed_hash(cx: &Cx<'_>, purpose: &[u8], text: &str) -> Option<[u8; 32]> {
 /// Pending notifications: removed jobs for the log, and the digest of the queues for the controller.
 #[derive(Debug, Default)]
 pub struct Storage {
-    /// Number of records in the latest holes. The log is notified only once the holes are appended, so that its scan
-    /// finds them.
+    /// Number of records in the latest holes. The log is notified only once the holes are appended, so that the log's
+    /// scan finds the holes.
     removed_jobs: u64,
     /// Until this time, a client is assumed to be trying to create a queue.
     creation_until: Monotonic,

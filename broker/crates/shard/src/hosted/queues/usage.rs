@@ -18,10 +18,10 @@ pub struct Usage {
     pub queues: usize,
     /// Queues whose dead letters have been waiting a long time for a partition.
     pub stalled_queues: usize,
-    /// Records that their queues have not read, for lack of memory.
+    /// Number of records that the queues have not read for lack of memory.
     pub held_back_records: u64,
     pub state_bytes: usize,
-    /// Records that could be read again.
+    /// Bytes of cached records, which could be read again.
     pub cached_bytes: usize,
     /// Bytes held by waiting fetches and watches.
     pub request_bytes: usize,
@@ -47,7 +47,8 @@ impl Usage {
     }
 }
 
-/// The limits of any queue. Its account may lower the first two, see `charges`.
+/// Returns the limits that apply to every queue. A queue's account may lower the window and state limits, see
+/// `charges`.
 pub fn budget(memory_bytes: usize) -> Budget {
     let record_bytes = (memory_bytes / 8).min(BODY_BYTES_HARD) + RECORD_OVERHEAD_BYTES;
     Budget { window_bytes: usize::MAX, state_bytes: STATE_BYTES_MAX, record_bytes }

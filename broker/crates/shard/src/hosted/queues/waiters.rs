@@ -20,7 +20,8 @@ use crate::hosted::held_replies::Recipient;
 use crate::wire::Connections;
 
 const WATCH_MS_MAX: u32 = 60_000;
-/// A fetch is answered without records if the log takes longer. Clients suspect a broker after 500 ms.
+/// Maximum time that a fetch waits for a log read before it is answered without records. Clients suspect a broker after
+/// 500 ms.
 const READ_WAIT_MAX: Nanos = Nanos::from_millis(200);
 /// How long woken workers have to fetch before more workers are woken.
 const WAKE_PAUSE: Nanos = Nanos::from_millis(2);
@@ -29,7 +30,7 @@ const IDLE: Nanos = Nanos::from_secs(10);
 /// A queue keeps counting its delayed records for this long after a describe request. This is longer than the interval
 /// between two scrapes.
 const OBSERVED: Nanos = Nanos::from_secs(60);
-/// A reply with several records has at most this size.
+/// Maximum size of a reply that has more than one record.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// Estimated heap bytes of a waiting request.
 const WAITER_BYTES: usize = 128;
@@ -51,11 +52,11 @@ pub fn reader_of(caller: Caller) -> Recipient {
 
 #[derive(Debug, Default)]
 pub struct Waiters {
-    /// Oldest first.
+    /// The waiting fetches, oldest first.
     fetches: VecDeque<Fetch>,
     /// Heap bytes of all `Fetch::refused`.
     refused_bytes: usize,
-    /// Oldest first.
+    /// The waiting describe requests, oldest first.
     descriptions: VecDeque<Description>,
     watches: BTreeMap<WatchKey, Watch>,
     /// The keys of `watches`, by arrival number. Wait times differ, so the newest watch need not have the latest
@@ -68,8 +69,8 @@ pub struct Waiters {
     /// From this time on, the queue is considered to have no workers.
     idle_at: Monotonic,
     observed_until: Monotonic,
-    /// The client that pays for the queue's reads. This is its latest worker or, if there are no workers, the latest
-    /// client to describe it.
+    /// The client that pays for the queue's reads. This is the queue's latest worker or, if there are no workers, the
+    /// latest client that described the queue.
     reader: Option<(Caller, Requester)>,
 }
 
@@ -81,7 +82,7 @@ pub struct Fetch {
     pub fetcher: Fetcher,
     pub refused: Refused,
     pub records_max: u32,
-    /// 0 means that the client set no limit.
+    /// The client's limit on the reply size, or 0 if it set no limit.
     pub bytes_max: u32,
     pub arrived_at: Monotonic,
 }
@@ -164,13 +165,13 @@ impl Waiters {
         queue: &Queue,
         is_cold: bool,
     ) -> Option<Requester> {
-        // With no client connected, the queue reads only the jobs that become dead letters, once each, and no quota
+        // If no client is connected, the queue reads only the jobs that become dead letters, once each, and no quota
         // applies. A pending bucket read is still charged to the client that started it.
         let present = self.reader.as_ref().filter(|_| self.has_reader());
         let reader = present.map_or(Caller::Broker, |(caller, _)| *caller);
 
-        // Without workers, the queue's owner pays. The console and the metrics describe every queue and have no quota,
-        // so otherwise anyone who can create a queue could have its backlog read for free.
+        // If the queue has no workers, its owner pays. The console and the metrics describe every queue and have no
+        // quota. If they paid, anyone who can create a queue could have its backlog read for free.
         let sponsor = (!self.interest(cx.now.monotonic).has_workers).then(|| queue.owner());
         if !is_cold {
             return Some(connections.metering().continue_read(cx, reader, sponsor));
@@ -204,7 +205,8 @@ impl Waiters {
         self.arrivals.insert(key.number, key);
     }
 
-    /// Leases records to the oldest fetch, unless it has to wait. The caller must hold its reply until the commit.
+    /// Leases records to the oldest fetch, unless it has to wait. The caller must hold the fetch's reply until the
+    /// commit.
     ///
     /// `may_lease` is false while the journal cannot be appended. A fetch then gets an empty reply at its deadline.
     pub fn serve_fetch(
@@ -302,7 +304,7 @@ impl Waiters {
         Interest { has_workers, has_idle_workers, is_observed: now < self.observed_until }
     }
 
-    /// When a request expires, or the next watches may be woken.
+    /// The next time at which a request expires or more watches may be woken.
     pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
         let fetch = self.fetches.front().map(Fetch::deadline);
         let description = self.descriptions.front().map(|first| first.arrived_at + READ_WAIT_MAX);

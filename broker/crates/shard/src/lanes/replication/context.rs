@@ -37,7 +37,7 @@ pub(crate) struct ReplicaContext {
 #[allow(clippy::large_enum_variant, reason = "one per lane, and nearly always `Ready`")]
 pub(super) enum Member {
     AwaitingVote {
-        /// The log is recovered.
+        /// Whether the log is recovered.
         is_log_open: bool,
         stored: StoredVote,
     },
@@ -49,7 +49,8 @@ pub(super) enum Member {
 pub(crate) enum StoredVote {
     /// The file is being read or created.
     Pending,
-    /// The vote counts only once the recovered log confirms that it is not a stale copy.
+    /// The vote has been read. It is trusted only once the recovered log confirms that the vote file is not a stale
+    /// copy.
     Read(Vote),
     /// There is no vote file. If the log is new, too, nothing was promised.
     Missing,
@@ -59,11 +60,11 @@ pub(crate) enum StoredVote {
 
 /// How the log is reopened.
 pub(crate) enum Reopen {
-    /// Truncated, from the given position on.
+    /// The log is truncated from the given position on.
     Truncated(Resume),
-    /// Replaced by the leader's snapshot.
+    /// The log is replaced by the leader's snapshot.
     FromSnapshot(Resume, Box<LaneSnapshot>),
-    /// Unchanged: recovery finds the repaired entries.
+    /// The log is reopened unchanged, so that recovery finds the repaired entries.
     Unchanged,
 }
 

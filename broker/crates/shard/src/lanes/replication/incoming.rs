@@ -31,7 +31,7 @@ pub(crate) struct ReceivedEntries {
     pub from: BrokerId,
     pub epoch: Epoch,
     pub append: Append,
-    /// The entries. Those in an [`Inbox`] own a reference to their slot.
+    /// The entries. While they are in an [`Inbox`], they own a reference to their slot.
     pub piece: Piece,
 }
 
@@ -41,7 +41,8 @@ pub(crate) enum AppendOutcome {
     All,
     /// This many bytes were appended. The rest is waiting for space.
     Part(u32),
-    /// The entries do not match this log, because they come from another leader or epoch, or would leave a gap.
+    /// The entries do not match this log, because they come from another leader or epoch, or would leave a hole in the
+    /// log.
     Rejected,
 }
 
@@ -64,7 +65,7 @@ impl Inbox {
 }
 
 impl ReceivedEntries {
-    /// What remains after `used` bytes were appended to a log whose next entry is now `next`.
+    /// Returns the entries that remain after `used` bytes were appended to a log whose next entry is now `next`.
     fn after(self, used: u32, next: Lsn) -> Self {
         let Piece { start, len, slot } = self.piece;
         let piece = Piece { start: start + used, len: len - used, slot };
@@ -74,8 +75,8 @@ impl ReceivedEntries {
 }
 
 impl Lane {
-    /// Records whether the leader allows using the disk reserve. Returns true if it has just started to allow it, in
-    /// which case entries that are waiting for space may be retried.
+    /// Records whether the leader allows using the disk reserve. Returns true if the leader has just granted this
+    /// permission, in which case entries that are waiting for space may be retried.
     pub fn update_reserve_permission(&mut self, entries: &ReceivedEntries) -> bool {
         let Some(context) = &mut self.replica_context else { return false };
         let follower = context.replica().and_then(Replica::follower);
@@ -116,7 +117,8 @@ impl Lane {
                 Err(CopyError::Refused(AppendError::Busy | AppendError::Full)) => {
                     return AppendOutcome::Part(used);
                 }
-                // The leader keeps sending until it learns that this broker has stopped.
+                // This broker is stopping. Ignore the entries, which the leader keeps sending until it learns of the
+                // shutdown.
                 Err(CopyError::Refused(AppendError::Stopping)) => break,
                 Err(error) => {
                     cx.counters.copies_refused += 1;
@@ -144,8 +146,8 @@ impl Lane {
         AppendOutcome::All
     }
 
-    /// Holds a copy of the entries after the first `used` bytes, which the log has no space for, up to a limit. If the
-    /// disk is full, the limit is one message, because the wait may take days.
+    /// Holds a copy of the entries that the log has no space for, which are those after the first `used` bytes. The
+    /// amount held is limited. If the disk is full, the limit is one message, because the wait may take days.
     pub fn hold_received(&mut self, cx: &mut Cx<'_>, entries: ReceivedEntries, used: u32) {
         if let Some(replica) = self.replica_mut() {
             replica.on_entries_held(entries.from, entries.epoch, entries.append.committed);
@@ -156,7 +158,7 @@ impl Lane {
         let inbox = &mut context.inbox;
         let held: usize = inbox.held.iter().map(|held| held.piece.len as usize).sum();
         let held_max = if self.log.is_disk_full() { 0 } else { 2 * REPLICATION_WINDOW_BYTES };
-        // One message is always held. Otherwise a large one would be sent again and again.
+        // One message is always held. Otherwise a large message would be sent again and again.
         if held > 0 && held + len > held_max {
             inbox.has_dropped = true;
             return;
@@ -225,7 +227,8 @@ impl Lane {
     }
 
     /// Called when the leader's log starts beyond this log's end. Accepts the leader's snapshot in place of this log,
-    /// if it fits. `payload` is the checkpoint at the start of the leader's log, and `end` is the end of that log.
+    /// if the snapshot is consistent with the message. `payload` is the checkpoint at the start of the leader's log,
+    /// and `end` is the end of that log.
     pub fn accept_snapshot(
         &mut self,
         cx: &mut Cx<'_>,

@@ -5,9 +5,9 @@
 //! view that includes this process's own registration also includes every earlier epoch. So the lane's epoch in that
 //! view is at least as high as the lost promise, and the replica promises that epoch.
 //!
-//! The replica also records the epoch as accepted, because the lost vote may have done so. As a result, it keeps the
-//! entries that it received in that epoch, reports its unreadable entries with that epoch, and never becomes that
-//! epoch's leader a second time.
+//! The replica also records the epoch as accepted, because the lost vote may have recorded it as accepted. As a result,
+//! the replica keeps the entries that it received in that epoch, reports its unreadable entries with that epoch, and
+//! never becomes that epoch's leader a second time.
 //!
 //! A replica on empty data directories that replaced lost ones is in the same position.
 //!
@@ -68,7 +68,8 @@ impl Lane {
                 };
                 let epoch = record.map(|record| record.epoch.max(own_epoch));
                 let vote = epoch.map(|epoch| Vote { promised: epoch, accepted: epoch });
-                // The metadata is older than the log if it was restored from a backup.
+                // Do not use a vote that is older than the log. That can happen if the metadata was restored from a
+                // backup.
                 let Some(vote) = vote.filter(|vote| !is_outdated(*vote)) else { return false };
 
                 if !had_one_replica && self.log.promised() > Epoch(0) {

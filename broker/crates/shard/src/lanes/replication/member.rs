@@ -151,7 +151,7 @@ impl Lane {
         self.replica_context.as_ref().is_some_and(|context| !context.inbox.is_empty())
     }
 
-    /// Whether entries from the leader were dropped for lack of space since the last call.
+    /// Whether, since the last call, entries from the leader were dropped for lack of space.
     pub fn take_entries_dropped(&mut self) -> bool {
         self.replica_context.as_mut().is_some_and(|context| context.inbox.take_dropped())
     }

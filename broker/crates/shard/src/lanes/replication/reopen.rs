@@ -32,8 +32,8 @@ impl Lane {
         self.log.stop(&mut cx.io());
     }
 
-    /// Called when the log has stopped. Reopens it if that was why it was stopped, and returns the requests whose reads
-    /// were lost.
+    /// Called when the log has stopped. If the log was stopped in order to be reopened, reopens it and returns the
+    /// requests whose reads were lost.
     pub fn reopen(&mut self, cx: &mut Cx<'_>) -> Option<Vec<ReadOwner>> {
         let context = self.replica_context.as_mut()?;
         let reopen = context.reopen.take()?;

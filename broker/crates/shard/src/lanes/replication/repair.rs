@@ -36,11 +36,11 @@ struct MissingEntry {
     since: Monotonic,
     /// Replicas that do not have the entry either.
     misses: Vec<Miss>,
-    /// Set when every other replica has reported a miss and is being asked a second time, because one may have obtained
-    /// the entry in the meantime.
+    /// Set when every other replica has reported a miss and is being asked a second time, because a replica may have
+    /// obtained the entry in the meantime.
     is_confirming: bool,
-    /// Set when another replica has a version of the entry that does not fit its position here, because a cleaner has
-    /// changed one of the two.
+    /// Set when another replica has a version of the entry that does not fit into the entry's position in this log,
+    /// because a cleaner has changed one of the two versions.
     has_other_version: bool,
     /// The entry's header, as found on another replica.
     header: Option<EntryHeader>,
@@ -132,7 +132,7 @@ impl Lane {
             return;
         }
 
-        // An old miss proves nothing: that replica may have repaired its own copy since.
+        // An old miss proves nothing, because its sender may have repaired the entry since.
         missing.misses.retain(|miss| now < miss.received_at + Nanos(REPAIR_MISS_VALID_NS));
         let lsn = missing.lsn;
         let unanswered: Vec<_> =
@@ -174,8 +174,8 @@ impl Lane {
         })
     }
 
-    /// Called when all other replicas have reported a miss twice. If a quorum once had the entry, it is lost. Otherwise
-    /// the entry was never committed.
+    /// Called when all other replicas have reported a miss twice. If a quorum once had the entry, the entry is lost.
+    /// Otherwise the entry was never committed.
     fn give_up_entry(&mut self, cx: &mut Cx<'_>) {
         let Some(missing) = self.repair().and_then(|repair| repair.missing.take()) else { return };
         let had_it: Vec<_> =

@@ -30,11 +30,11 @@ pub(super) struct FollowerRead {
 #[must_use]
 pub(crate) enum LeaderState {
     Fit,
-    /// The leader cannot read its whole log, so it has to step down.
+    /// The leader cannot read all of its log, so it has to step down.
     MustStepDown,
 }
 
-/// What to do after sending one message to a follower.
+/// The next step after sending one message to a follower.
 enum Next {
     /// More entries can be sent immediately.
     Entries,
@@ -145,7 +145,8 @@ impl Lane {
                 self.change_follower(to, Progress::require_snapshot);
                 return Next::StepDown;
             }
-            // A busy log will report when it has capacity. If it is stopping or has failed, the shard already knows.
+            // A busy log will report when it has capacity. If the log is stopping or has failed, the shard already
+            // knows.
             LaneRead::AtEnd | LaneRead::Busy | LaneRead::Failed | LaneRead::Unreadable { .. } => {}
         }
         Next::Wait

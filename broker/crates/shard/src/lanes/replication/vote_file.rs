@@ -2,8 +2,8 @@
 //! one fsync, alternating between the file's two blocks.
 //!
 //! A new file gets its final name only once it is durable, so a crash cannot leave a half-written file. If the file is
-//! missing, no vote was ever stored. If it is unreadable, it is damaged and the replica does not know how it last
-//! voted. The file is then replaced once the replica can safely vote again (`lost_vote.rs`).
+//! missing, no vote was ever stored. If the file is unreadable, it is damaged, and the replica does not know its last
+//! vote. The file is then replaced once the replica can safely vote again (`lost_vote.rs`).
 
 use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskPath, FileId};
 use corelog_base::limits::BLOCK_BYTES;

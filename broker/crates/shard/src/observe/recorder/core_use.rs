@@ -1,4 +1,5 @@
-//! The shard's CPU usage. The kernel reports only totals, so the overlap with a request is an upper bound.
+//! The shard's CPU usage. The kernel reports only totals, so the CPU wait attributed to a request is only an upper
+//! bound.
 
 use std::collections::VecDeque;
 
@@ -8,7 +9,7 @@ use corelog_protocol::message::Disturbance;
 use super::slow_log::SlowEntry;
 use crate::step::event::CoreSample;
 
-/// Covers requests of up to 12 s, at ten samples per second.
+/// Maximum number of periods kept. At ten samples per second, this covers requests of up to 12 s.
 const PERIODS_MAX: usize = 128;
 /// The normal wait for the core at each wake-up, because the shard's kernel I/O workers share that core.
 const WAKE_UP: Nanos = Nanos::from_micros(25);
@@ -19,7 +20,7 @@ const BUSY_PERCENT: u64 = 85;
 pub struct CoreUse {
     /// The totals over all samples.
     pub total: CoreSample,
-    /// Oldest first.
+    /// The most recent periods, oldest first.
     periods: VecDeque<Period>,
     stepped_at: Monotonic,
     /// Longest time between two steps since the previous sample.

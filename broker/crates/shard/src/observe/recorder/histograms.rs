@@ -26,7 +26,7 @@ pub struct StageHistograms {
 
 #[derive(Debug, Default)]
 struct Histogram {
-    /// The last bucket has no upper bound.
+    /// The count in each bucket. The last bucket has no upper bound.
     buckets: [u64; BOUNDS + 1],
     sum_ns: u128,
 }

@@ -46,7 +46,7 @@ pub(crate) struct Recorder {
     memory_waits: Spans,
     /// Time of the latest acknowledgment.
     answered_at: Option<Monotonic>,
-    /// First and last refusal for lack of memory since then.
+    /// Times of the first and the last refusal for lack of memory since the latest acknowledgment.
     refusals: Option<(Monotonic, Monotonic)>,
     idle_pause: Option<IdlePause>,
 }
@@ -67,7 +67,7 @@ impl IdlePause {
     }
 
     /// Whether to keep this pause instead of a later one. The reply to a delayed request may come several samples after
-    /// the pause, so shorter pauses do not replace this one until a time equal to its length has passed.
+    /// the pause, so a shorter pause replaces this pause only after a time equal to this pause's length has passed.
     fn outweighs(self, later: Self) -> bool {
         self.length > later.length && later.sampled_at - self.sampled_at < self.length
     }
@@ -181,7 +181,7 @@ impl Recorder {
         }
     }
 
-    /// This shard's part of the reply.
+    /// Returns this shard's part of the reply to a query for the slowest requests.
     pub fn slowest(&self, cx: &Cx<'_>, query: &SlowRequests) -> SlowRequestsReply {
         let requests = self.slowest.report(cx, Nanos::from_millis(query.within_ms.into()));
         SlowRequestsReply { is_recording: cx.config.records_requests, requests }

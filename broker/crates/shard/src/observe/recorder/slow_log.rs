@@ -12,12 +12,12 @@ use corelog_protocol::produce::StageTimes;
 use crate::Cx;
 
 const SLICE: Nanos = Nanos::from_millis(250);
-/// 15 minutes of load, in about 350 KB.
+/// Maximum number of entries. This covers 15 minutes of load, and takes about 350 KB.
 const ENTRIES_MAX: usize = 3_600;
 
 #[derive(Debug)]
 pub struct SlowLog {
-    /// Oldest first. Slices without requests have no entry.
+    /// One entry per slice, oldest first. Slices without requests have no entry.
     entries: VecDeque<SlowEntry>,
     /// End of the newest entry's slice.
     slice_end: Monotonic,

@@ -4,12 +4,13 @@ use std::collections::VecDeque;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
-/// Older spans are forgotten, so the overlap is underestimated for a request that covers more spans than this.
+/// Maximum number of spans kept. Older spans are forgotten, so the overlap is underestimated for a request that covers
+/// more spans than this.
 const SPANS_MAX: usize = 256;
 
 #[derive(Debug)]
 pub struct Spans {
-    /// Start and end, oldest first.
+    /// The start and end of each finished span, oldest first.
     closed: VecDeque<(Monotonic, Monotonic)>,
     open_since: Option<Monotonic>,
 }

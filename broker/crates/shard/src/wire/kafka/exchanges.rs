@@ -73,7 +73,8 @@ impl Exchanges {
         self.sleeping.first().map(|(at, _)| *at)
     }
 
-    /// Closes a connection instead of responding. The Kafka protocol has no other way to refuse a whole request.
+    /// Closes a connection instead of responding, because the Kafka protocol has no other way to refuse a whole
+    /// request.
     pub(in crate::wire) fn disconnect(
         &mut self,
         cx: &mut Cx<'_>,
@@ -137,7 +138,7 @@ impl ExchangeRunner<'_> {
         self.exchanges.runnable.end(cx, turn);
     }
 
-    /// Polls an exchange in its turn. Returns its connection if it has calls for `dispatch`.
+    /// Polls an exchange during its turn. Returns the connection if the exchange has calls for `dispatch`.
     pub fn poll(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Option<Conn> {
         cx.work.add(cost::REQUEST);
         let session = self.sessions.answerable(conn)?;
@@ -178,7 +179,7 @@ impl ExchangeRunner<'_> {
             self.pacing.add(&session.paying_account(), conn, need);
         }
         if answered.is_some() {
-            // As in Kafka, the timeout of a Produce request does not run while it waits behind a long poll.
+            // As in Kafka, the timeout of a Produce request does not run while the request waits behind a long poll.
             session.incoming.first_byte_at = cx.now.monotonic;
             session.incoming.last_byte_at = cx.now.monotonic;
         }

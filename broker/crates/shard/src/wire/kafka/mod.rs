@@ -32,9 +32,10 @@ const _: () = assert!(FrameKind::from_wire(TICKET_TAG).is_none());
 pub(super) const LENGTH_BYTES: usize = 4;
 pub(super) const START_BYTES: usize = LENGTH_BYTES + 2;
 
-/// A stored batch up to this size is copied into the response. One system call sends only 64 pieces.
+/// A stored batch up to this size is copied into the response, because one system call sends only 64 pieces.
 const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
-/// Beyond this many bytes of such batches, copying costs more than the extra system calls.
+/// Maximum number of bytes of small batches that are copied into one response. Beyond this, copying costs more than the
+/// extra system calls.
 const COPIED_BYTES_MAX: u32 = 1 << 20;
 
 const NO_ROOM: &str =
@@ -46,17 +47,18 @@ pub struct KafkaSession {
     produces: Produces,
     exchange: Option<Exchange>,
     client_family: ClientFamily,
-    /// A request other than ApiVersions has been answered, or a Produce request has begun.
+    /// Whether a request other than ApiVersions has been answered, or a Produce request has begun.
     has_served: bool,
     /// When to close the connection in order to wake its client, unless its transaction makes progress first.
     wake_client_at: Option<Monotonic>,
-    /// Created by the first request that fetches or acknowledges records of a share group.
+    /// The share session, created by the first request that fetches or acknowledges records of a share group.
     share: Option<ShareSession>,
-    /// Created by the first Fetch.
+    /// The fetch session, created by the first Fetch.
     fetch: Option<FetchSession>,
-    /// The connection is in the queue of [`exchanges::Exchanges`].
+    /// Whether the connection is in the queue of [`exchanges::Exchanges`].
     is_runnable: bool,
-    /// Size of the topic list in the response to the latest request. Its buffers are shared with other connections.
+    /// Size of the topic list in the response to the latest request. The list's buffers are shared with other
+    /// connections.
     list_bytes: usize,
     /// Heap bytes that count against the shard's budget.
     held_bytes: usize,
@@ -92,7 +94,7 @@ impl KafkaSession {
         self.list_bytes
     }
 
-    /// Gives the exchange the turn or the list that it needs.
+    /// Resumes an exchange that was waiting for a turn or for a topic list.
     pub(super) fn resume(&mut self, cx: &mut Cx<'_>, list: Option<&TopicList>) {
         if let Some(exchange) = &mut self.exchange {
             exchange.resume(list, cx.memory);
@@ -160,7 +162,8 @@ fn surroundings<'a>(
     }
 }
 
-/// Frees a connection's fetch session. Its consumer gets the usual error for an evicted one, and makes a full fetch.
+/// Frees a connection's fetch session. The consumer gets the usual error for an evicted session, and makes a full
+/// fetch.
 pub(super) fn end_fetch_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) {
     let Some(session) = sessions.get_mut(conn) else { return };
     if let Some(kafka) = &mut session.kafka {
@@ -181,10 +184,10 @@ pub(super) fn continue_reading(cx: &Cx<'_>, sessions: &mut Sessions, conn: Conn)
     }
 }
 
-/// Queues a response. Its stored batches get references of their own.
+/// Queues a response. Takes a new buffer reference for each stored batch in the response.
 fn send_response(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn, response: &Encoded) {
     // Check the memory again before copying. One commit can complete hundreds of fetches in a single step, and all of
-    // them were admitted before any had copied its batches.
+    // those fetches were admitted before any of them had copied its batches.
     let lens = response.batches.iter().map(|(_, batch)| batch.len);
     let copied_bytes: u32 = lens.filter(|len| *len <= COPIED_BATCH_BYTES_MAX).sum();
     let may_copy = (1..=COPIED_BYTES_MAX).contains(&copied_bytes)

@@ -1,4 +1,4 @@
-//! Reads the bytes of a Kafka client: hands out its batches, and starts its exchanges.
+//! Parses the bytes from a Kafka client: passes its batches to the caller, and starts exchanges for its other requests.
 
 use corelog_api::{Batch, Caller, ProduceRequest, Request, Ticket};
 use corelog_base::io::connection::Conn;
@@ -39,9 +39,9 @@ pub(crate) struct KafkaBatch {
 
 /// The result of examining a connection's next bytes.
 enum Read {
-    /// As [`ProduceStep::Consumed`].
+    /// This many bytes were consumed. See [`ProduceStep::Consumed`].
     Consumed(usize),
-    /// As [`ProduceStep::Denied`].
+    /// This many bytes name a topic that the client may not write to. See [`ProduceStep::Denied`].
     Denied(usize),
     Batch(BatchToAppend),
     /// The next part is incomplete, and needs a buffer of this size.
@@ -56,8 +56,8 @@ enum Read {
     LoginMissing,
 }
 
-/// Reads requests from Kafka clients. They send no hello, so any request may be the one that logs a session in, or that
-/// assigns its connection slot and quotas.
+/// Reads requests from Kafka clients. These clients send no hello, so any request may be the one that logs the session
+/// in, or that assigns the session's connection slot and quotas.
 pub(crate) struct KafkaReader<'a> {
     pub(in crate::wire) sessions: &'a mut Sessions,
     pub(in crate::wire) claims: &'a mut Claims,
@@ -69,8 +69,8 @@ pub(crate) struct KafkaReader<'a> {
 }
 
 impl KafkaReader<'_> {
-    /// Reads a connection's bytes up to the next batch, and starts the exchanges on the way. After `None` the caller
-    /// calls `Receiver::end_parse`.
+    /// Reads a connection's bytes up to the next batch, starting an exchange for any other request along the way. If
+    /// this returns `None`, the caller must call `Receiver::end_parse`.
     pub fn next_batch(&mut self, cx: &mut Cx<'_>, unparsed: &mut Unparsed) -> Option<KafkaBatch> {
         let conn = unparsed.conn();
         let end = loop {
@@ -223,20 +223,20 @@ impl KafkaReader<'_> {
     }
 }
 
-/// The API key of the request that begins with these bytes, if one does.
+/// The API key of the next request. Returns `None` if these bytes are not the start of a request, or are too few.
 fn key_of_next_request(cx: &Cx<'_>, session: &Session, rest: Option<Piece>) -> Option<i16> {
     let rest = rest.filter(|_| !session.is_within_kafka_request())?;
     let &[.., k0, k1] = cx.memory.piece(rest).first_chunk::<START_BYTES>()?;
     Some(i16::from_be_bytes([k0, k1]))
 }
 
-/// The client id of the request that begins with these bytes, if it has arrived and is not empty.
+/// The client id of the request that begins with these bytes. Returns `None` if the id is empty or has not arrived yet.
 fn client_id_of_next_request<'m>(
     cx: &'m Cx<'_>,
     session: &Session,
     rest: Option<Piece>,
 ) -> Option<&'m str> {
-    // Length, key, version, correlation id, and the length of the client id.
+    // The header holds the length, API key, version, correlation id, and the length of the client id.
     const HEAD_BYTES: usize = START_BYTES + 2 + 4 + 2;
 
     let rest = rest.filter(|_| !session.is_within_kafka_request())?;
@@ -343,7 +343,7 @@ fn read_next(
     Ok(read)
 }
 
-/// Starts a Produce request as soon as its key has arrived, and any other request once it has arrived in full.
+/// Starts a Produce request as soon as its API key has arrived, and any other request once it has arrived in full.
 fn begin_request(
     kafka: &mut KafkaSession,
     bytes: &[u8],

@@ -5,8 +5,8 @@
 //! metadata registers the new process.
 //!
 //! The link to a host that has lost power closes within seconds, so a process that is refused for longer must be a
-//! copy. It gives up, because it would otherwise be admitted the next time the original restarts. An empty disk that
-//! uses the id of a running broker does the same.
+//! copy. The copy gives up, because it would otherwise be admitted the next time the original restarts. A process that
+//! starts on an empty disk with the id of a running broker gives up too.
 
 use corelog_api::Refusal;
 use corelog_controller::admission::AdmissionWait;
@@ -25,11 +25,13 @@ pub(super) const OUTDATED: Refusal = Refusal::new(
 pub(super) const STILL_RUNNING: Refusal =
     Refusal::new(ErrorCode::WrongCluster, "another process of this broker is still connected");
 
-/// Number of refusals after which a copy gives up. They are 0.5 to 1 s apart, and a dead link closes after 2 s.
+/// Number of refusals after which a process on copied disks gives up. Refusals are 0.5 to 1 s apart, and a dead link
+/// closes after 2 s.
 const REFUSALS_AS_COPY_MAX: u32 = 16;
 
 impl Links {
-    /// True if the process `life` of a broker would displace the registered one, to which this shard has a link.
+    /// Whether the broker process identified by `life` would displace that broker's registered process, to which this
+    /// shard has a link.
     pub fn would_displace(&self, cx: &Cx<'_>, (broker, shard): PeerShard, life: u64) -> bool {
         let Some(registered) = cx.view.broker(broker).map(|record| record.life) else {
             return false;
@@ -49,7 +51,8 @@ impl Links {
         })
     }
 
-    /// Counts a refusal from another broker's shard 0. Returns true once it is certain that this broker is a copy.
+    /// Counts a refusal from another broker's shard 0. Returns true once it is certain that this process runs on a copy
+    /// of another broker's disks.
     pub fn count_refusal(&mut self, by: BrokerId, error: &ErrorReply) -> bool {
         let is_as_copy = error.message == OUTDATED.message || says_original_runs(error);
         let Some(link) = self.links.get_mut(&(by, ShardId(0))).filter(|_| is_as_copy) else {

@@ -73,7 +73,7 @@ impl Links {
         }
     }
 
-    /// The destination of a refused connection attempt, if the link to it was up before.
+    /// Returns the destination of a refused connection attempt, if the link to that destination was up before.
     pub fn lost_destination(&self, dial: DialId) -> Option<PeerShard> {
         let mut links = self.links.iter();
         let found = links.find(|(_, link)| link.state == LinkState::Dialing { dial });
@@ -168,7 +168,7 @@ impl Links {
                 sessions.close(cx, conn, true);
                 return true;
             }
-            // The connection will be closed when it arrives, because no link refers to it.
+            // A pending dial needs no cleanup. Its connection will be closed on arrival, because no link refers to it.
             LinkState::Waiting { .. } | LinkState::Dialing { .. } => {}
         }
         false

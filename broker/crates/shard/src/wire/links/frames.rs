@@ -32,11 +32,12 @@ pub(crate) enum LinkInput {
     Hello { conn: Conn, ticket: Ticket, hello: PeerHello },
     /// The dialed broker has replied with its identity.
     HelloReply { conn: Conn, dialed: PeerShard, reply: PeerHelloReply },
-    /// The dialed broker has rejected this one, or has sent something other than a reply. The caller closes the link.
+    /// The dialed broker has rejected this broker, or has sent something other than a reply. The caller closes the
+    /// link.
     HelloFailed { conn: Conn, dialed: PeerShard, error: Option<ErrorReply> },
     /// A message on an established link. The caller returns `control` with [`Links::recycle`].
     Message { from: PeerShard, message: PeerMessage, control: Vec<u8> },
-    /// A request from the other broker's client. Its reply goes to `conn`.
+    /// A request that the other broker has relayed for one of its clients. The reply goes to `conn`.
     Relayed { conn: Conn, ticket: Ticket, relay: Box<Relay> },
     /// The dialed broker has replied to a request that this broker relayed.
     RelayResult { token: u64, result: Box<Result<Reply, Refusal>> },
@@ -50,7 +51,7 @@ pub(crate) enum PeerMessage {
     },
     Health,
     Transaction,
-    /// A restore point step, or the reply to one.
+    /// A step in taking a restore point, or the reply to such a step.
     Cut,
     Controller(FrameKind),
 }
@@ -161,7 +162,7 @@ impl Links {
         Input::Link(LinkInput::Message { from, message, control })
     }
 
-    /// Takes back the buffer of a handled message, for the next one.
+    /// Takes back the buffer of a handled message, to reuse it for the next message.
     pub fn recycle(&mut self, control: Vec<u8>) {
         self.control = control;
     }

@@ -36,11 +36,11 @@ const OTHER_DISKS: Refusal = Refusal::new(
      data again. `corelogd recover` still accepts its files",
 );
 
-/// Delay between the first rejection of empty data directories and their claim. The other brokers respond within this
-/// time.
+/// Delay from the first rejection of this broker's empty data directories until the broker asks to be admitted with
+/// them. The other brokers respond within this time.
 const CLAIM_DELAY: Nanos = Nanos::from_millis(REDIAL_MS_MAX);
-/// How long to hold off claiming after a broker reports that the former process is still running. That broker repeats
-/// its report within this time.
+/// How long to postpone asking for admission after another broker reports that this broker's former process is still
+/// running. That broker repeats its report within this time.
 const CLAIM_PAUSE: Nanos = Nanos::from_millis(3 * REDIAL_MS_MAX);
 
 fn identity(cx: &Cx<'_>) -> PeerIdentity {
@@ -114,8 +114,8 @@ impl Links {
     /// Returns the identity from this broker id's last handshake, if that incarnation was admitted in a metadata
     /// version that this shard's view has not reached yet.
     ///
-    /// Such an incarnation is trusted even though the view cannot confirm it. It may be the controller leader, which is
-    /// this broker's only source of a newer view.
+    /// Such an incarnation is trusted even though the view cannot confirm it. The incarnation may be the controller
+    /// leader, which is this broker's only source of a newer view.
     pub fn unknown_successor(&self, cx: &Cx<'_>, broker: BrokerId) -> Option<&PeerIdentity> {
         self.known_identities.get(&broker).filter(|met| met.admitted_at > cx.view.version())
     }
@@ -215,8 +215,8 @@ impl Links {
     }
 
     /// Whether both brokers can belong to the same cluster, judging by their metadata. If not, this broker sends
-    /// nothing, because a newly founded cluster could overwrite the data of an existing one. Both sides notice, since
-    /// both dial.
+    /// nothing, because a newly founded cluster could overwrite the data of an existing one. Both brokers detect the
+    /// mismatch, since each dials the other.
     fn shares_metadata(&mut self, relation: PeerRelation, reply: &PeerHelloReply) -> bool {
         let broker = reply.from.broker;
         let can_share = relation.agrees_with(reply.relation);
@@ -231,7 +231,7 @@ impl Links {
         can_share
     }
 
-    /// Notes why another broker has rejected this one, and logs each reason once.
+    /// Notes why another broker has rejected this broker, and logs each reason once.
     pub fn on_rejected(&mut self, peer_shard: PeerShard, error: &ErrorReply) {
         let (by, reason) = (peer_shard.0, &error.message);
         if let Some(link) = self.links.get_mut(&peer_shard) {
@@ -255,7 +255,7 @@ impl Links {
         sessions.send_bytes(cx, conn, &hello.encode_frame());
     }
 
-    /// Closes all links from other brokers. They dial again, and get a new reply to their hello.
+    /// Closes all links from other brokers. Those brokers then dial again, and get a new reply to their hello.
     pub fn close_inbound_links(&self, cx: &mut Cx<'_>, sessions: &mut Sessions) {
         let inbound: Vec<Conn> = self.incoming.values().map(|link| link.conn).collect();
         for conn in inbound {
@@ -310,8 +310,9 @@ impl Handshakes<'_> {
         self.sessions.close(cx, conn, true);
     }
 
-    /// Accepts or refuses an inbound connection that claims to be from a broker of this cluster. Returns whether it is
-    /// from a new process of that broker. `is_gone` means that the broker was removed and its vote is not needed.
+    /// Accepts or refuses an inbound connection that claims to be from a broker of this cluster. Returns whether the
+    /// connection comes from a new process of that broker. `is_gone` means that the broker was removed and its vote is
+    /// not needed.
     pub fn on_peer_hello(
         &mut self,
         cx: &mut Cx<'_>,
@@ -383,7 +384,7 @@ impl Handshakes<'_> {
         let peer_shard = (from.broker, from.shard);
         if let Some(older) = self.links.incoming.insert(peer_shard, Incoming { conn, other: from })
         {
-            // Messages in flight on the older link must not arrive after messages on this one.
+            // Messages in flight on the older link must not arrive after messages on the new link.
             self.sessions.close(cx, older.conn, false);
         }
         self.sessions.set_role(conn, Role::Peer { broker: from.broker, shard: from.shard });
@@ -397,7 +398,8 @@ impl Handshakes<'_> {
         self.sessions.send_bytes(cx, conn, &reply.encode_frame());
     }
 
-    /// Establishes an outbound link, unless it has been replaced in the meantime. Returns whether it was established.
+    /// Establishes an outbound link, unless it has been replaced in the meantime. Returns whether the link was
+    /// established.
     fn establish_link(&mut self, conn: Conn, peer_shard: PeerShard, other: PeerIdentity) -> bool {
         let Some(link) = self.links.links.get_mut(&peer_shard) else { return false };
         if link.state != (LinkState::Handshake { conn }) {

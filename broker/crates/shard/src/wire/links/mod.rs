@@ -37,11 +37,11 @@ pub(crate) type PeerShard = (BrokerId, ShardId);
 pub(crate) struct Links {
     /// Outbound links, by destination.
     links: BTreeMap<PeerShard, Link>,
-    /// Inbound links, by sender. Only the newest of each.
+    /// The newest inbound link from each sender.
     incoming: BTreeMap<PeerShard, Incoming>,
     /// The identity that each broker presented in its last handshake with this process.
     known_identities: BTreeMap<BrokerId, PeerIdentity>,
-    /// Version of the view from which `links` was computed. `None` means that they must be recomputed.
+    /// Version of the view from which `links` was computed. `None` means that the links must be recomputed.
     view_version: Option<u64>,
     /// When the next link is to be dialed.
     due_at: Monotonic,
@@ -51,14 +51,14 @@ pub(crate) struct Links {
     /// Addresses learned from the brokers themselves, or from their host names. The configuration and the view may lack
     /// a joining broker, or have an old address for a broker that was down.
     announced_addresses: BTreeMap<BrokerId, SocketAddr>,
-    /// Reasons why other brokers rejected this one. Each is logged once.
+    /// Reasons why other brokers rejected this broker. Each reason is logged once.
     refusals: BTreeSet<String>,
-    /// The time from which this broker claims to replace its former data directories. Set once it has been rejected
-    /// with empty ones.
+    /// The time from which this broker asks to be admitted with empty data directories, in place of its former ones.
+    /// Set once another broker has rejected the empty directories.
     claims_from: Option<Monotonic>,
     /// The rejection after which this process gave up, see [`copies`].
     final_rejection: Option<(BrokerId, String)>,
-    /// The shards to which transactions have sent messages. They need not share a lane with this one.
+    /// The remote shards to which transactions have sent messages. They need not share a lane with this shard.
     demanded: BTreeSet<PeerShard>,
 }
 
@@ -81,7 +81,8 @@ struct Link {
     was_up: bool,
     /// Whether the host refused the last attempt, meaning that it is reachable but no broker is listening there.
     is_refused: bool,
-    /// How many times the other broker has refused this one as a copy since the link was last up.
+    /// How many times, since the link was last up, the other broker has refused this process for running on copied
+    /// disks.
     refusals_as_copy: u32,
     /// Why the other broker has rejected the last attempt.
     rejection: Option<String>,
@@ -95,7 +96,7 @@ enum LinkState {
     Dialing {
         dial: DialId,
     },
-    /// Connected; the remote broker has not identified itself yet.
+    /// The connection is open, but the remote broker has not identified itself yet.
     Handshake {
         conn: Conn,
     },
@@ -125,7 +126,7 @@ impl Default for Links {
 }
 
 impl Link {
-    /// Moves on to the next address, because there is no broker or the wrong broker at this one.
+    /// Moves on to the next address, because the current address has no broker or the wrong broker.
     fn try_next_address(&mut self) {
         let at = self.addresses.iter().position(|address| *address == self.address);
         let next = at.map_or(0, |at| at + 1);
@@ -172,14 +173,14 @@ impl Links {
             .collect()
     }
 
-    /// Brokers whose host refuses connections, so that they are known to be down and not merely cut off.
+    /// Brokers whose host refuses connections. Such a broker is known to be down, not merely cut off.
     pub fn brokers_down(&self) -> Vec<BrokerId> {
         let refused =
             self.links.iter().filter(|((_, shard), link)| *shard == ShardId(0) && link.is_refused);
         refused.map(|((broker, _), _)| *broker).collect()
     }
 
-    /// A broker that rejects this one, and its reason.
+    /// Returns a broker that rejects this broker, along with the reason.
     pub fn rejection(&self) -> Option<(BrokerId, String)> {
         let of_link =
             |(peer_shard, link): (&PeerShard, &Link)| Some((peer_shard.0, link.rejection.clone()?));

@@ -40,14 +40,15 @@ impl LinkSender<'_> {
         self.send_peer(cx, to, ShardId(0), FrameKind::PeerCut, message, &[]);
     }
 
-    /// Sends this broker's health report to all brokers that it has a link to.
+    /// Sends this broker's health report to all brokers to which there is a link.
     pub fn broadcast_health(&mut self, cx: &mut Cx<'_>, report: &[u8]) {
         for broker in self.links.brokers_up() {
             self.send_peer(cx, broker, ShardId(0), FrameKind::PeerHealth, report, &[]);
         }
     }
 
-    /// Sends a client's request to shard 0 of its partition's leader. Returns false as [`Self::send_peer`] does.
+    /// Sends a client's request to shard 0 of the partition's leader. Like [`Self::send_peer`], returns false if there
+    /// is no link or its queue is full.
     pub fn send_relay(&mut self, cx: &mut Cx<'_>, leader: BrokerId, relay: &Relay) -> bool {
         self.send_peer(cx, leader, ShardId(0), FrameKind::PeerRelay, &relay.encode(), &[])
     }

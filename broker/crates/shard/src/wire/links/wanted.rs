@@ -14,7 +14,7 @@ use super::handshake::has_stale_disks;
 use super::{Link, LinkState, Links, PeerShard};
 use crate::Cx;
 
-/// Required links with the addresses to try, at least one each.
+/// The required links, each with at least one address to try.
 pub(crate) type WantedLinks = BTreeMap<PeerShard, Vec<SocketAddr>>;
 
 fn want(wanted: &mut WantedLinks, peer_shard: PeerShard, address: SocketAddr) {
@@ -31,9 +31,9 @@ impl Links {
     /// Shard 0 needs a link to shard 0 of every broker, for the metadata. Each shard needs links to the shards that
     /// have the other replicas of its lanes, and to those that its transactions have needed.
     ///
-    /// The first address is the one in the view. It may be outdated, because if all brokers moved at the same time,
-    /// none of them could register its new address. The fallback is then the address announced by the broker itself, or
-    /// the one from the configuration.
+    /// The first address is the one in the view. That address may be outdated, because if all brokers moved at the same
+    /// time, none of them could register its new address. The fallback is then the address announced by the broker
+    /// itself, or the one from the configuration.
     ///
     /// `is_gone` identifies brokers that were removed and whose vote is no longer needed.
     pub fn wanted(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> WantedLinks {
@@ -81,8 +81,8 @@ impl Links {
         self.links.keys().filter(|peer_shard| !wanted.contains_key(peer_shard)).copied().collect()
     }
 
-    /// Connections to brokers that were removed, or whose disks turned out to be retired or an old copy after their
-    /// handshake.
+    /// Returns the connections to brokers that were removed, or whose disks turned out after the handshake to be
+    /// retired or an old copy.
     pub fn outdated(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> Vec<Conn> {
         let is_outdated = |other: &PeerIdentity| {
             has_stale_disks(cx.view, other) || self.has_other_disks(cx, other)
@@ -98,7 +98,7 @@ impl Links {
         inbound.map(|incoming| incoming.conn).chain(outbound).collect()
     }
 
-    /// Adds links that are missing, and updates the addresses of all.
+    /// Adds the missing links, and updates the addresses of all links.
     pub fn add_wanted(&mut self, cx: &Cx<'_>, wanted: WantedLinks) {
         for (peer_shard, addresses) in wanted {
             let Some(&address) = addresses.first() else { continue };

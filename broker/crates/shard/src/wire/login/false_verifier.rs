@@ -1,4 +1,4 @@
-//! A decoy verifier that stands in for an unknown user. No password matches it.
+//! A decoy verifier that stands in for an unknown user. No password matches the decoy.
 //!
 //! SCRAM reveals the salt and iteration count to any unauthenticated client, and each tool that sets passwords has its
 //! own conventions for both. A decoy therefore imitates the salt format and iteration count of a real verifier, its
@@ -16,10 +16,12 @@ const MODELS_MAX: usize = 1_024;
 /// Kafka's Java tools write a random number in base 36 as the salt.
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// The leading digits of such a number are not uniform, so they are taken from the model.
+/// The leading digits of a base-36 salt from Kafka's Java tools are not uniformly distributed, so a decoy copies this
+/// many digits from its model's salt.
 const COPIED_DIGITS: usize = 2;
 
-/// Returns the decoy verifier for a name. Like a real one, it is the same on all brokers and after a restart.
+/// Returns the decoy verifier for a name. Like a real verifier, the decoy is the same on all brokers and after a
+/// restart.
 pub(super) fn false_verifier(
     secret: &Secret,
     access: &AccessTable,

@@ -20,8 +20,8 @@ use crate::wire::connection_slots::is_at_connection_limit;
 use crate::wire::kafka::{LENGTH_BYTES, START_BYTES, continue_reading};
 use crate::wire::session::Phase;
 
-/// Number of ApiVersions requests that a client may make before logging in. It needs two if its first version is too
-/// new. The limit bounds the responses that an unauthenticated client can leave unread.
+/// Number of ApiVersions requests that a client may make before logging in. A client needs two if its first request
+/// uses a version that is too new. The limit bounds the responses that an unauthenticated client can leave unread.
 const EARLY_REQUESTS_MAX: u8 = 4;
 
 /// Memory limit for a decoded login request.
@@ -36,7 +36,7 @@ pub(super) enum Envelope {
     Bare,
 }
 
-/// What a connection's next bytes mean for its login.
+/// The result of checking a connection's next bytes against its login state.
 pub(in crate::wire) enum Screened {
     /// The bytes begin an ordinary request that the session may make.
     Ordinary,
@@ -90,7 +90,7 @@ impl SessionLogin {
         self.early_requests += 1;
     }
 
-    /// Whether a client has a certificate that names it, and has not begun SASL.
+    /// Whether the client has a certificate that identifies it, and has not begun SASL.
     pub(in crate::wire) fn may_use_certificate(&self, transport: &Transport) -> bool {
         self.attempt.is_none() && matches!(transport, Transport::ClientCertificate { .. })
     }
@@ -173,8 +173,9 @@ impl LoginHandler<'_> {
         Ok(())
     }
 
-    /// Refuses a Kafka client's first login if other users have reached a connection limit since it connected. A native
-    /// client is instead checked at the end of its hello, because it may replace another connection.
+    /// Refuses a Kafka client's first login if other users have reached a connection limit since the client connected.
+    /// A native client is instead checked at the end of its hello, because its connection may replace another
+    /// connection.
     pub(super) fn check_kafka_connection_limit(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,8 +1,8 @@
-//! The steps of each mechanism. They have access to the users and the broker's settings, but know nothing about
-//! connections or protocols.
+//! The steps of each login mechanism. The steps have access to the users and the broker's settings, but know nothing
+//! about connections or protocols.
 //!
-//! An unknown user goes through the same steps as a wrong password, because it gets a decoy verifier that no password
-//! matches.
+//! An unknown user goes through the same steps as a wrong password, because the unknown user gets a decoy verifier that
+//! no password matches.
 
 use corelog_api::Refusal;
 use corelog_base::io::connection::{KeyHolder, Transport};
@@ -24,7 +24,7 @@ const NONCE_BYTES: usize = 18;
 /// The result of a login.
 #[derive(Debug)]
 pub(super) struct Identity {
-    /// `None` for the superuser, who has no name in the metadata.
+    /// The authenticated principal. `None` for the superuser, who has no name in the metadata.
     pub principal: Option<Principal>,
     pub proof: Proof,
 }
@@ -72,7 +72,7 @@ impl Stage {
     }
 }
 
-/// What triggered a step.
+/// The input that triggers a login step.
 pub(super) enum Input<'a> {
     Message(&'a [u8]),
     Verdict(Verdict),
@@ -98,7 +98,7 @@ pub(super) enum Failure {
     /// The client has named a mechanism that this broker does not offer.
     UnknownMechanism,
     /// The credentials are wrong. The reason is only logged, so that a client cannot tell which users exist. `user` is
-    /// present only if it exists.
+    /// present only if that user exists.
     Wrong { reason: String, user: Option<Principal> },
     /// This broker does not know the current users yet.
     Recovering,
@@ -233,13 +233,14 @@ pub(super) fn certificate_naming<'a>(cx: &'a Cx<'_>) -> Option<&'a CertificateNa
     cx.view.state().certificate_naming(cx.config.options.naming.as_ref())
 }
 
-/// Whether the principal is a user with a password. A certificate is never mapped to such a user, because otherwise its
-/// CA could issue a certificate for `admin`.
+/// Whether the principal is a user with a password. A certificate is never mapped to such a user, because otherwise the
+/// certificate's CA could issue a certificate for `admin`.
 pub(super) fn has_password(cx: &Cx<'_>, principal: &Principal) -> bool {
     principal.user_name().is_some_and(|name| cx.view.access().credentials(name).is_some())
 }
 
-/// An incomplete view, or one from before this broker's startup, may contain a deleted user or lack one that exists.
+/// Fails if the view is incomplete or dates from before this broker's startup. Such a view may contain a deleted user,
+/// or lack a user that exists.
 fn check_users_are_known(cx: &Cx<'_>) -> Result<(), Failure> {
     if cx.view.is_incomplete() {
         Err(Failure::MetadataLost)
@@ -267,7 +268,7 @@ pub(super) struct Authenticator<'a> {
 
 /// A verifier that a login is checked against.
 struct Candidate {
-    /// `None` for a decoy verifier.
+    /// The id of the verifier's credential. `None` for a decoy verifier.
     id: Option<CredentialId>,
     verifier: Verifier,
 }
@@ -403,7 +404,7 @@ impl<'a> Authenticator<'a> {
 
     /// Returns the verifiers that the user's password may match, the current one first. Never empty.
     fn candidates(&self, mechanism: scram::Mechanism, user: &str) -> Vec<Candidate> {
-        // Computed for a known user too, so that both take the same time.
+        // Compute the decoy for a known user too, so that known and unknown users take the same time.
         let secret = &self.security.cluster_secret;
         let stand_in = false_verifier(secret, self.access, self.now, mechanism, user);
         let credentials = self.access.credentials(user).into_iter();
@@ -420,8 +421,8 @@ impl<'a> Authenticator<'a> {
         candidates
     }
 
-    /// Includes the user name only if the user exists, because an unknown name may be a password typed into the wrong
-    /// field.
+    /// Builds the failure for a wrong password. Includes the user name only if the user exists, because an unknown name
+    /// may be a password typed into the wrong field.
     fn wrong_password(&self, user: &str) -> Failure {
         match self.access.credentials(user) {
             Some(_) => Failure::Wrong {

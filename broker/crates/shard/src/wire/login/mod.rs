@@ -70,13 +70,13 @@ pub(crate) struct Logins {
 pub struct SessionLogin {
     attempt: Option<Box<Attempt>>,
     identity: Option<Box<Identity>>,
-    /// The session's time in [`Logins::expiring`].
+    /// The time under which the session is listed in [`Logins::expiring`].
     expires_at: Option<Monotonic>,
     /// The address of the browser on whose behalf the admin port connected.
     on_behalf_of: Option<IpAddr>,
     /// The mechanism of the latest attempt.
     mechanism: &'static str,
-    /// Requests that a Kafka client has made before its login.
+    /// Number of requests that a Kafka client has made before its login.
     early_requests: u8,
 }
 
@@ -119,7 +119,7 @@ impl SessionLogin {
         self.identity.as_ref().map_or("", |identity| identity.name())
     }
 
-    /// The mechanism of the latest attempt, or `certificate`. Empty before the first one.
+    /// The mechanism of the latest attempt, or `certificate`. Empty before the first attempt.
     pub fn mechanism(&self) -> &'static str {
         self.mechanism
     }
@@ -361,7 +361,7 @@ impl LoginHandler<'_> {
     /// Fails the login attempt of an open session.
     fn note_failure(&mut self, cx: &mut Cx<'_>, conn: Conn, failure: &Failure) {
         let Some(session) = self.sessions.answerable(conn) else { return };
-        // Otherwise `on_closed` could count the attempt again.
+        // Clear the attempt, or `on_closed` could count its failure again.
         session.login.attempt = None;
         let actor = session.actor();
         self.logins.record_failure(cx, actor, failure);

@@ -11,7 +11,7 @@ use crate::wire::native::encode::send_refusal;
 use crate::wire::session::Phase;
 
 impl LoginHandler<'_> {
-    /// Starts the first login of a connection. Its success completes the hello.
+    /// Starts the first login of a connection. A successful login completes the hello.
     pub(in crate::wire) fn log_in_with_hello(
         &mut self,
         cx: &mut Cx<'_>,
@@ -33,7 +33,7 @@ impl LoginHandler<'_> {
         );
     }
 
-    /// Starts reauthentication on an open connection. Its other requests continue in the meantime.
+    /// Starts reauthentication on an open connection. The connection's other requests continue in the meantime.
     pub(in crate::wire) fn on_reauthenticate(
         &mut self,
         cx: &mut Cx<'_>,
@@ -64,7 +64,7 @@ impl LoginHandler<'_> {
         self.on_login_message(cx, conn, AnswerTo::Native(ticket), &response.data);
     }
 
-    /// Refuses any other frame between the hello and the end of its login.
+    /// Refuses a frame that is not part of the login, but arrives between the hello and the end of the login.
     pub(in crate::wire) fn refuse_before_login(
         &mut self,
         cx: &mut Cx<'_>,

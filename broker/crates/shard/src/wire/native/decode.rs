@@ -30,7 +30,7 @@ use crate::wire::{Frame, LinkInput};
 const HELLO_REQUIRED: Refusal =
     Refusal::new(ErrorCode::HelloRequired, "the first request of a connection must be a hello");
 
-/// A decoded frame, for the rest of the shard.
+/// A decoded frame, to be handled by the rest of the shard.
 pub(crate) enum Input {
     /// A client's request, for `dispatch`.
     Request(Caller, Request),
@@ -79,7 +79,7 @@ impl Decoder<'_> {
             dialect: Dialect::Native,
             batch,
         });
-        // A query gets a Produce ticket, because handlers treat it as a produce request when they refuse it.
+        // A query gets a Produce ticket, because handlers refuse a query in the same way as a produce request.
         let ticket = Ticket { number: header.correlation, tag: FrameKind::Produce.to_wire() };
         Input::Request(Caller::client(conn, ticket, &request), request)
     }

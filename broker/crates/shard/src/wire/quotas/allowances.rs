@@ -13,7 +13,7 @@ use super::bucket::Bucket;
 use crate::Cx;
 use crate::step::message::{QuotaUse, ShardMessage};
 
-/// An idle client can accumulate this much time's worth of bytes and requests.
+/// An idle client can save up this much time's worth of its byte and request quotas.
 pub(super) const BURST: Nanos = Nanos::from_millis(250);
 
 /// A shard reports usage this long after it occurs, together with all usage since then.
@@ -34,7 +34,7 @@ pub(super) enum Rate {
     BytesOut,
     Requests,
     ProducerIds,
-    /// The estimates of `step/work.rs`, in ns.
+    /// Estimated CPU time in ns, as counted by `step/work.rs`.
     Work,
     /// Bytes read from disk or the bucket. They have the same limit as `BytesOut`, see `readers`.
     BytesRead,
@@ -79,7 +79,7 @@ impl Rate {
 pub(super) struct Allowance {
     /// The entity, and this shard's usage since its last report.
     unreported: QuotaUse,
-    /// The allowance is in [`Allowances::changed`].
+    /// Whether the allowance is in [`Allowances::changed`].
     is_changed: bool,
     /// The version of the access table that the limits come from.
     security_version: u64,
@@ -87,7 +87,7 @@ pub(super) struct Allowance {
     connections_max: Option<u64>,
     /// References from the meters of this shard.
     references: usize,
-    /// Connections on all shards. Counted only with a limit.
+    /// Number of connections on all shards. Counted only if there is a connection limit.
     connections: i64,
     /// This shard's latest logins, oldest first. Tracked only if there is a connection limit.
     recent_logins: VecDeque<(Monotonic, Conn)>,
@@ -169,7 +169,8 @@ impl Allowance {
         {}
     }
 
-    /// Whether the allowance may be dropped. It outlives its connections, so that reconnecting does not clear a debt.
+    /// Whether the allowance may be dropped. An allowance outlives its connections, so that reconnecting does not clear
+    /// a debt.
     fn is_unused(&self, now: Monotonic, is_crowded: bool) -> bool {
         let is_forgiven = is_crowded && self.entity().client_id().is_some();
         let is_paid = self.buckets.iter().flatten().all(|bucket| bucket.is_full(now));
@@ -194,7 +195,7 @@ pub(super) struct Allowances {
 }
 
 impl Allowances {
-    /// Like [`Self::open`], for a meter. The allowance stays until [`Self::release`].
+    /// Like [`Self::open`], but takes a reference for a meter. The allowance is kept until [`Self::release`].
     pub fn acquire(&mut self, cx: &Cx<'_>, entity: &QuotaEntity) -> JobId {
         let id = self.open(cx, entity);
         self.get_mut(id).references += 1;
@@ -205,7 +206,7 @@ impl Allowances {
         self.get_mut(id).references -= 1;
     }
 
-    /// Returns the allowance of an entity, with its current limits. Creates it if necessary.
+    /// Returns the allowance of an entity, with its current limits. Creates the allowance if necessary.
     pub fn open(&mut self, cx: &Cx<'_>, entity: &QuotaEntity) -> JobId {
         let id = match self.by_entity.get(entity) {
             Some(id) => *id,

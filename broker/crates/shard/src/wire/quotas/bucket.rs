@@ -6,9 +6,9 @@ use corelog_base::io::time::{Monotonic, Nanos};
 /// byte at 1 TB/s.
 const FRACTION_BITS: u32 = 24;
 
-/// Each charge advances `full_at` by the time needed to earn it at the configured rate. The bucket is in debt while
-/// `full_at` is more than one burst in the future. A charge is never split, so the one that causes a debt may have any
-/// size.
+/// Each charge advances `full_at` by the time needed to earn the charged units at the configured rate. The bucket is in
+/// debt while `full_at` is more than one burst in the future. A charge is never split, so the one that causes a debt
+/// may have any size.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bucket {
     /// Units per period.

@@ -1,4 +1,4 @@
-//! [`Demand`]: the quotas that a request needs. They are derived from the declared [`Cost`] of the request.
+//! [`Demand`]: the quotas that a request needs. These quotas are derived from the declared [`Cost`] of the request.
 
 use corelog_api::transaction::{Admission, TransactionRequest, Write};
 use corelog_api::{Batch, Cost, Dialect, ProduceRequest, Reply, Request};
@@ -22,7 +22,8 @@ const OUTCOME_ONLY: PartitionId = PartitionId(u32::MAX);
 /// The usage that a request will cause.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Demand {
-    /// Units by [`Rate`]. The request waits for each rate that has an entry. Bytes out and work are 0, and are charged later.
+    /// Units by [`Rate`]. The request waits for each rate that has an entry. The entries for bytes out and work are 0,
+    /// because that usage is charged later.
     pub(super) units: [Option<u64>; Rate::ALL.len()],
     /// The producer entries that the request pays for, and that its connection will remember.
     pub(super) new_pairs: Vec<ProducerPair>,
@@ -56,7 +57,7 @@ impl Demand {
     ) -> Self {
         limit_fetch(balance, request);
 
-        // If a worker is in debt, its acknowledgments go through, but it gets no new records with them.
+        // If a worker is in debt, its acknowledgments go through, but the replies carry no new records.
         if let Request::Queue(request) = request
             && let QueueRequest::Fetch(fetch) = &mut **request
             && !fetch.acks.is_empty()
@@ -118,8 +119,8 @@ impl Demand {
         if is_first || !self.new_pairs.is_empty() { self.and(Rate::ProducerIds, 1) } else { self }
     }
 
-    /// Adds the producer entries that the connection has not paid for. Sequences mean nothing here, because a lane
-    /// ignores them in an atomic write.
+    /// Adds the producer entries that the connection has not paid for. Sequence numbers are irrelevant here, because a
+    /// lane ignores them in an atomic write.
     fn with_pairs_of_write(mut self, paid_pairs: &PaidPairs, write: &Write) -> Self {
         let is_atomic = matches!(write.admission, Admission::Atomic(_));
         let outcome = (is_atomic && write.batches.is_empty()).then_some(OUTCOME_ONLY);
@@ -136,8 +137,8 @@ impl Demand {
         }
     }
 
-    /// The demand of a Kafka request with this API key. A Produce request has none, because each of its batches has its
-    /// own.
+    /// The demand of a Kafka request with this API key. A Produce request has no demand, because each of its batches
+    /// has a separate one.
     pub(super) fn of_kafka(key: i16) -> Self {
         Self::of(match key {
             message::ProduceRequest::KEY
@@ -161,7 +162,7 @@ impl Demand {
     }
 }
 
-/// Limits a fetch to one burst. One large reply would otherwise be followed by a long silence.
+/// Limits a fetch to one burst. Otherwise one large reply would cause a debt that stalls the client for a long time.
 pub(super) fn limit_fetch(balance: &Balance<'_>, request: &mut Request) {
     if let (Request::Fetch(fetch, _), Some(limit)) = (request, balance.limit(Rate::BytesOut)) {
         let burst_bytes = limit.div_ceil(Nanos::from_secs(1).0 / BURST.0);

@@ -1,8 +1,9 @@
 //! Quotas: broker-wide limits on the load from each user and client id.
 //!
-//! Every shard keeps an allowance for each of them, with the full rate. A shard charges its own usage immediately and
-//! reports it to the other shards, which charge it too, so the limit holds however the load is spread. A request runs
-//! unless the allowance is in debt, and is charged afterwards. A session that has a quota keeps its state in a meter.
+//! Every shard keeps an allowance for each user and client id, with the full rate. A shard charges its own usage
+//! immediately and reports it to the other shards, which charge it too, so the limit holds however the load is spread.
+//! A request runs unless the allowance is in debt, and is charged afterwards. A session that has a quota keeps its
+//! state in a meter.
 //!
 //! | Request | Behavior while in debt |
 //! | --- | --- |
@@ -53,14 +54,14 @@ const NATIVE_PAUSE_MAX: Nanos = Nanos::from_millis(250);
 /// heartbeats queued behind it get through, and the broker notices when the client has disconnected.
 const KAFKA_PAUSE_MAX: Nanos = Nanos::from_secs(1);
 
-/// A pause lasts this much longer than the debt, so that the connections wake for more than one small request.
+/// A pause lasts this much longer than the debt, so that the resumed connections can run more than one small request.
 const PAUSE_SLACK: Nanos = Nanos::from_millis(5);
 
-/// No client is told to wait longer, so that it soon notices a raised quota.
+/// Upper bound on the wait that a client is told to observe, so that the client soon notices a raised quota.
 const ADVISED_WAIT_MS_MAX: u64 = 10_000;
 
-/// The client id of a broker's admin port. Without a cluster key it is exempt from quotas, so that a default quota
-/// cannot slow down the metrics.
+/// The client id of a broker's admin port. In a cluster without a key, this client id is exempt from quotas, so that a
+/// default quota cannot slow down the metrics.
 const ADMIN_PORT_CLIENT_ID: &str = "corelog-admin";
 
 /// The quotas' state on one shard.
@@ -69,7 +70,8 @@ pub(crate) struct Quotas {
     allowances: Allowances,
     readers: Readers,
     paused: BTreeSet<Pause>,
-    /// Time of the next report or of the end of the first pause. May be earlier than necessary.
+    /// The time of the next usage report or the end of the earliest pause, whichever comes first. May be earlier than
+    /// necessary.
     wake_at: Option<Monotonic>,
     warning: OncePerMinute,
 }
@@ -93,8 +95,8 @@ pub(crate) enum Throttled {
 pub(super) enum KafkaAdmission {
     Run(Demand),
     Pause,
-    /// The Fetch is answered without records. It is not charged, because otherwise polling consumers could keep their
-    /// principal in debt.
+    /// The Fetch is answered without records. The request is not charged, because otherwise polling consumers could
+    /// keep their principal in debt.
     WithholdRecords,
 }
 
@@ -127,8 +129,8 @@ impl Meter {
 
     /// Returns the time until which a request may wait in its buffer.
     ///
-    /// A native connection alternates between up to 250 ms in which it may pause, and 250 ms in which requests in debt
-    /// are refused.
+    /// A native connection alternates between up to 250 ms in which it may be paused, and 250 ms in which its requests
+    /// are refused if the client is in debt.
     fn pause_deadline(&mut self, now: Monotonic, request: &Request) -> Monotonic {
         if let Request::Produce(produce) = request {
             let timeout = Nanos::from_millis(produce.header.timeout_ms.into());
@@ -151,7 +153,8 @@ impl Quotas {
         self.wake_at = [first_end, self.allowances.report_at()].into_iter().flatten().min();
     }
 
-    /// Gives a session the quotas that currently apply to it. Holders of the cluster key and other brokers have none.
+    /// Gives a session the quotas that currently apply to it. Holders of the cluster key and other brokers have no
+    /// quotas.
     #[inline(never)]
     pub fn review(&mut self, cx: &Cx<'_>, session: &mut Session) {
         session.is_meter_outdated = false;
@@ -392,7 +395,7 @@ impl Metering<'_> {
         }
     }
 
-    /// Charges a connection for the shard's work since its total was `work_before`.
+    /// Charges a connection for the work that the shard has done since the shard's work total was `work_before`.
     #[inline]
     pub fn charge_work(&mut self, cx: &Cx<'_>, conn: Conn, work_before: u64) {
         if let Some(meter) = self.sessions.get(conn).and_then(|session| session.meter.as_ref()) {

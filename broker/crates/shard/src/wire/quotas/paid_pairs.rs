@@ -5,10 +5,11 @@ use std::collections::{BTreeSet, VecDeque};
 use corelog_protocol::ids::{PartitionId, ProducerId};
 
 /// Maximum number of pairs that a connection remembers, which bounds its memory. Once a producer has paid for this many
-/// partitions, it pays for additional ones only when it sends a plain batch with sequence 0. Otherwise a well-behaved
-/// producer would be charged for every batch to a partition that is not remembered.
+/// partitions, it pays for additional partitions only when it sends a plain batch with sequence 0. Otherwise a
+/// well-behaved producer would be charged for every batch to a partition that is not remembered.
 const PAIRS_MAX: usize = 1024;
-/// A Kafka client has one producer id at a time, and a native client one for each transaction in flight.
+/// Maximum number of producers that a connection remembers. A Kafka client has one producer id at a time, and a native
+/// client has one for each transaction in flight.
 const PRODUCERS_MAX: usize = 256;
 
 /// A producer on one partition: the unit of the `producer-ids` quota.
@@ -22,7 +23,7 @@ pub(super) struct ProducerPair {
 #[derive(Debug, Default)]
 pub(super) struct PaidPairs {
     pairs: BTreeSet<ProducerPair>,
-    /// Oldest first.
+    /// The remembered producers, oldest first.
     producers: VecDeque<ProducerId>,
 }
 

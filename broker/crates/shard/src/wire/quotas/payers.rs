@@ -18,7 +18,7 @@ pub(super) struct Payers {
 }
 
 impl Payers {
-    /// Finds the allowances of a client, and counts its connection. They stay until [`Self::release`].
+    /// Finds the allowances of a client, and counts its connection. The allowances are kept until [`Self::release`].
     pub fn acquire(
         cx: &Cx<'_>,
         allowances: &mut Allowances,
@@ -68,7 +68,7 @@ impl Payers {
     }
 }
 
-/// The entity whose allowance a client is charged to for one kind of quota. Returns `None` if no quota applies.
+/// Returns the entity whose allowance pays for this client under one kind of quota, or `None` if no quota applies.
 pub(super) fn paying_entity(
     cx: &Cx<'_>,
     user: Option<&Principal>,
@@ -78,7 +78,8 @@ pub(super) fn paying_entity(
     let has_limit = |entity: &QuotaEntity| cx.view.access().limit_of(entity, kind).is_some();
     let found = QuotaEntity::candidates(user, Some(client_id)).into_iter().find(has_limit)?;
 
-    // If the quota is a default, substitute the client's own user and client id, so that each gets a separate allowance.
+    // If the quota is a default, substitute the client's own user and client id, so that each user and client id gets a
+    // separate allowance.
     let user = found.user().and(user).cloned();
     Some(match found.client_id() {
         Some(_) => QuotaEntity::Client { user, id: client_id.into() },

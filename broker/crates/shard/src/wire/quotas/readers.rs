@@ -1,9 +1,9 @@
-//! Charges disk and bucket reads to the client that causes them, and cancels them when it disconnects.
+//! Charges disk and bucket reads to the client that causes them, and cancels the reads when that client disconnects.
 //!
 //! A request may read far more than it returns: a lookup by time returns no record, and a fetch may finish before its
-//! load does. The `bytes-out` quota therefore also limits the bytes that are read. These have their own token bucket,
-//! because otherwise a consumer would pay twice for each cold record. A client in debt cannot start reads, but still
-//! gets what is in memory.
+//! load does. The `bytes-out` quota therefore also limits the bytes that are read. The bytes read have their own token
+//! bucket, because otherwise a consumer would pay twice for each cold record. A client in debt cannot start reads, but
+//! still gets what is in memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,8 +43,8 @@ pub(super) struct Readers {
 }
 
 impl Readers {
-    /// Returns the token whose drop cancels the connection's reads. A closing connection gets one that is not stored,
-    /// so its reads are canceled immediately.
+    /// Returns the token whose drop cancels the connection's reads. A closing connection gets a token that is not
+    /// stored, so its reads are canceled immediately.
     fn presence(&mut self, reader: ReaderId) -> Rc<()> {
         if self.leaving.contains(&reader) {
             return Rc::default();
@@ -127,7 +127,7 @@ impl Metering<'_> {
             None => self.quotas.readers.remote_payers.get(&ReaderId::of(cx, caller)?).cloned(),
         };
         own.or_else(|| {
-            // The sponsor has no connection, so it is charged like one of its clients that sends no client id.
+            // The sponsor has no connection, so it is charged as if it were a client that sends no client id.
             let Subject::User { principal, .. } = sponsor? else { return None };
             paying_entity(cx, Some(principal), "", QuotaKind::BytesOut)
         })
@@ -177,7 +177,7 @@ impl Metering<'_> {
         self.quotas.readers.leaving.insert(reader);
     }
 
-    /// Cancels the loads and searches of a closed connection, and forgets it.
+    /// Cancels the loads and searches of a closed connection, and forgets the connection.
     pub fn on_reader_closed(&mut self, reader: ReaderId) {
         let Readers { present, leaving, remote_payers, .. } = &mut self.quotas.readers;
         present.remove(&reader);

@@ -8,12 +8,12 @@ use super::{Role, Session};
 use crate::Cx;
 use crate::step::loan::Loan;
 
-/// Estimate for an open request without a loan of its own, such as a batch that waits for its commit.
+/// Estimated memory for an open request without a loan of its own, such as a batch that waits for its commit.
 const OPEN_REQUEST_BYTES: usize = 128;
 
 #[derive(Debug)]
 pub struct Borrowed {
-    /// The receive buffer, at the size that was granted.
+    /// The loan for the receive buffer, at the size that was granted.
     buffer: Loan,
     requests: Loan,
     replies: Loan,
@@ -56,7 +56,7 @@ impl Borrowed {
         self.claim
     }
 
-    /// Takes effect in the budget with the next [`Session::recount`].
+    /// Sets the claim. The budget reflects the change after the next [`Session::recount`].
     #[inline]
     pub fn set_claim(&mut self, claim: Claim) {
         self.claim = claim;
@@ -75,7 +75,7 @@ impl Borrowed {
         cx.room_for(&self.buffer) + self.unfilled_bytes
     }
 
-    /// Bytes of waiting requests, watches and sessions. The shard can free them without the help of the client.
+    /// Bytes of waiting requests, watches and sessions. The shard can free this memory without the help of the client.
     pub fn recallable_bytes(&self) -> usize {
         self.buffer.connection_bytes() - self.buffer.bytes() - self.replies.bytes()
     }
@@ -114,7 +114,7 @@ impl Session {
         self.recount_requests();
     }
 
-    /// The same, but leaves out the receive buffer.
+    /// Brings the loans up to date, except for the receive buffer's loan.
     #[inline]
     pub fn recount_requests(&mut self) {
         if self.role != Role::Client {

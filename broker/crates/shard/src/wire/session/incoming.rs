@@ -112,12 +112,12 @@ impl Incoming {
         whole.min(earned.max(SLOT_BYTES_MIN))
     }
 
-    /// Where the driver should read the rest of a frame of `frame_bytes`, whose first bytes are in the session's own
-    /// buffer.
+    /// Returns the memory into which the driver should read the rest of a frame of `frame_bytes`, whose first bytes are
+    /// in the session's own buffer.
     ///
     /// A large frame is read exactly to its end, so that it does not have to be moved. Reading a stream of small frames
-    /// that way would cost one system call each, so if memory is `roomy`, their buffer is sized from the last read and
-    /// filled completely.
+    /// that way would cost one system call each, so if memory is `roomy`, the buffer for small frames is sized from the
+    /// last read and filled completely.
     pub fn target(&mut self, memory: &mut dyn Memory, frame_bytes: usize, roomy: bool) -> Piece {
         let granted = self.grant(self.held_bytes(), frame_bytes);
         let is_small = frame_bytes < STREAM_BYTES / 2;

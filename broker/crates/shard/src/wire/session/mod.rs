@@ -30,7 +30,8 @@ use crate::{Cx, LaneIndex};
 pub enum Phase {
     /// Only a hello is accepted.
     BeforeHello,
-    /// The first login is not complete, and only its messages are accepted. Only on a broker with a cluster key.
+    /// The first login is not complete, and only its messages are accepted. This phase occurs only on a broker with a
+    /// cluster key.
     Authenticating,
     Open,
     /// `Effect::Close` was emitted. Received bytes are dropped until `Event::Closed`.
@@ -68,9 +69,9 @@ pub enum Role {
 /// Where the driver reads the connection's bytes into, as last requested.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reading {
-    /// Into the shared receive buffer, until paused.
+    /// The driver reads into the shared receive buffer until it is paused.
     Shared,
-    /// Into the session's own buffer, once.
+    /// The driver reads once into the session's own buffer.
     Own,
     /// The driver does not read.
     Paused,
@@ -101,7 +102,8 @@ pub enum Wait {
 pub struct Session {
     pub conn: Conn,
     pub peer: RemoteAddr,
-    /// What the TLS handshake of an accepted connection has proved. `Plain` for a connection that this broker dialed.
+    /// The identity that the TLS handshake of an accepted connection has proved. `Plain` for a connection that this
+    /// broker dialed.
     pub transport: Transport,
     pub listener: ListenerName,
     pub role: Role,
@@ -109,12 +111,12 @@ pub struct Session {
     is_counted: bool,
     /// The client's subject, and the permissions that it has used.
     pub grants: Grants,
-    /// Present while a quota limits the client.
+    /// The session's quota state. Present only while a quota limits the client.
     pub meter: Option<Box<Meter>>,
-    /// Set if the quotas have not been looked up for the current client id. A Kafka client sends no hello, which is
-    /// when that would normally happen.
+    /// Set if the quotas have not been looked up for the current client id. The lookup normally happens at the hello,
+    /// but a Kafka client sends none.
     pub is_meter_outdated: bool,
-    /// Present if the client speaks Kafka's protocol.
+    /// The Kafka-specific state. Present only if the client speaks Kafka's protocol.
     pub kafka: Option<Box<KafkaSession>>,
     pub phase: Phase,
     pub greeting: Greeting,
@@ -126,7 +128,7 @@ pub struct Session {
     pub borrowed: Borrowed,
     /// Counts the connection against its account, once the account is known.
     pub slot: Option<Charge>,
-    /// The client has used a queue, so closing the connection may end leases.
+    /// Whether the client has used a queue, in which case closing the connection may end leases.
     pub may_hold_leases: bool,
     pub work: SessionWork,
     pub bad_frames: BadFrames,
@@ -182,7 +184,7 @@ pub struct BadFrames {
 #[derive(Debug, Default)]
 pub struct Usage {
     pub opened_at: Monotonic,
-    /// As supplied by the client, truncated by [`label`].
+    /// The name that the client supplied, truncated by [`label`].
     pub name: Box<str>,
     pub software: Box<str>,
     pub bytes_in: u64,

@@ -13,8 +13,8 @@ const SEND_BYTES_TARGET: usize = 1 << 20;
 
 #[derive(Debug, Default)]
 pub struct Outgoing {
-    /// Buffer being filled. The range `mark..filled` is not in `pieces` yet. The first piece of the buffer takes over
-    /// its reference; each further piece adds one.
+    /// Buffer being filled. The range `mark..filled` is not in `pieces` yet. The first piece cut from the buffer takes
+    /// over the buffer's reference, and each later piece adds a reference.
     slot: Option<Slot>,
     capacity: usize,
     mark: usize,

@@ -31,7 +31,7 @@ pub(crate) struct Sessions {
     /// Connections that began to close in this step while they had open requests. They may stay open until their last
     /// sends complete.
     leaving: Vec<Conn>,
-    /// Reused for each message, so that encoding allocates nothing.
+    /// The encoder is reused for each message, so that encoding allocates nothing.
     encoder: Encoder,
 }
 
@@ -157,8 +157,8 @@ impl Sessions {
         cx.effects.push(Effect::Receive { conn, target });
     }
 
-    /// Returns the send queue of a connection for one more frame, which is sent at the end of the step. Returns `None`
-    /// if the connection is closing.
+    /// Returns a connection's send queue, so that the caller can add a frame. The frame is sent at the end of the step.
+    /// Returns `None` if the connection is closing.
     #[inline]
     pub(in crate::wire) fn outgoing(
         &mut self,
@@ -334,7 +334,7 @@ impl Sessions {
             }
             stays
         });
-        // Closing a connection may have added new ones to the watch list.
+        // Closing a connection may have added other connections to the watch list.
         watched.append(&mut self.watched);
         self.watched = watched;
     }
