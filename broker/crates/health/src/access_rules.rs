@@ -27,14 +27,14 @@ struct Found {
 }
 
 impl AccessFindings {
-    pub fn apply(&mut self, evaluation: &mut Evaluation<'_>) {
-        let state = evaluation.facts.view.state();
-        if evaluation.facts.membership != Membership::Member || !state.access().is_initialized() {
+    pub fn apply(&mut self, cx: &mut Evaluation<'_>) {
+        let state = cx.facts.view.state();
+        if cx.facts.membership != Membership::Member || !state.access().is_initialized() {
             return;
         }
 
         if self.version != state.version() {
-            let own = evaluation.facts.own_record.options.naming.as_ref();
+            let own = cx.facts.own_record.options.naming.as_ref();
             self.version = state.version();
             self.found = [
                 waiting_naming(state, own),
@@ -45,7 +45,7 @@ impl AccessFindings {
             .collect();
         }
         for found in &self.found {
-            evaluation.add(found.condition, "", found.summary.clone(), found.advice);
+            cx.add(found.condition, "", found.summary.clone(), found.advice);
         }
     }
 }

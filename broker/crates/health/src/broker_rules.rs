@@ -17,24 +17,24 @@ const GROWTH: Nanos = Nanos::from_secs(120);
 /// A certificate that expires within this time is a critical problem.
 const CERTIFICATE_CRITICAL_SECONDS: u64 = 86_400;
 
-pub fn apply(evaluation: &mut Evaluation<'_>) {
+pub fn apply(cx: &mut Evaluation<'_>) {
     // Disk problems do not go away when their broker becomes unreachable, so old reports count here.
     for (id, report) in
-        evaluation.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.report.as_ref()?)))
+        cx.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.report.as_ref()?)))
     {
         for (directory, disk) in (0..=u16::MAX).zip(&report.disks) {
-            check_disk(evaluation, id, report, directory, disk);
+            check_disk(cx, id, report, directory, disk);
         }
-        check_data(evaluation, id, report);
+        check_data(cx, id, report);
     }
-    for (id, report) in evaluation.reports() {
-        report.faults.iter().for_each(|fault| check_activity(evaluation, id, fault));
-        report.faults.iter().for_each(|fault| check_keys(evaluation, id, fault));
+    for (id, report) in cx.reports() {
+        report.faults.iter().for_each(|fault| check_activity(cx, id, fault));
+        report.faults.iter().for_each(|fault| check_keys(cx, id, fault));
     }
 }
 
 fn check_disk(
-    evaluation: &mut Evaluation<'_>,
+    cx: &mut Evaluation<'_>,
     id: BrokerId,
     report: &BrokerReport,
     directory: u16,
@@ -57,16 +57,11 @@ fn check_disk(
         if !failed.is_empty() {
             let summary = format!(
                 "disk {directory} of {} is missing, with {}",
-                evaluation.broker(id),
-                evaluation.lanes(&failed)
+                cx.broker(id),
+                cx.lanes(&failed)
             );
             let advice = format!("put it back into `data` and restart the broker, or {rebuild}");
-            evaluation.add(
-                Condition::DirectoryFailed,
-                format!("{id}/{directory}"),
-                summary,
-                &advice,
-            );
+            cx.add(Condition::DirectoryFailed, format!("{id}/{directory}"), summary, &advice);
         }
         return;
     }
@@ -80,7 +75,7 @@ fn check_disk(
     // the reserve.
     let low_bytes = (disk.used_bytes.saturating_add(disk.free_bytes) / 10).max(disk.reserve_bytes);
     let seconds = disk.seconds_until_full.unwrap_or(u64::MAX);
-    let holds = &mut *evaluation.holds;
+    let holds = &mut *cx.holds;
     let is_low = holds.has_been_below(
         Symptom::LowSpace(id, directory),
         disk.free_bytes,
@@ -96,17 +91,17 @@ fn check_disk(
 
     // Report only the most severe problem for each disk.
     let (condition, state, advice) = if !failed.is_empty() {
-        let state = format!("has failed, and accepts no writes for {}", evaluation.lanes(&failed));
+        let state = format!("has failed, and accepts no writes for {}", cx.lanes(&failed));
         (Condition::DirectoryFailed, state, repair.as_str())
     } else if disk.free_bytes == 0 || report.faults.contains(&Fault::LogFull { directory }) {
-        let lanes = evaluation.facts.view.state().lanes().iter();
+        let lanes = cx.facts.view.state().lanes().iter();
         let lanes = lanes.filter(|lane| {
             lane.replica(id).is_some_and(|replica| replica.directory.0 == directory)
         });
         let lanes: Vec<_> = lanes.map(|lane| lane.id).collect();
         (
             Condition::DiskFull,
-            format!("is full, which affects {}", evaluation.lanes(&lanes)),
+            format!("is full, which affects {}", cx.lanes(&lanes)),
             space_advice(disk),
         )
     } else if is_low || is_filling {
@@ -119,9 +114,8 @@ fn check_disk(
         return;
     };
 
-    let summary =
-        format!("directory {} of {} {state}", disk.path.escape_debug(), evaluation.broker(id));
-    evaluation.add(condition, format!("{id}/{directory}"), summary, advice);
+    let summary = format!("directory {} of {} {state}", disk.path.escape_debug(), cx.broker(id));
+    cx.add(condition, format!("{id}/{directory}"), summary, advice);
 }
 
 /// Returns advice on how to free disk space. Trimming topics is suggested only if their records take up a significant
@@ -136,34 +130,30 @@ fn space_advice(disk: &Disk) -> &'static str {
     }
 }
 
-fn check_data(evaluation: &mut Evaluation<'_>, id: BrokerId, report: &BrokerReport) {
+fn check_data(cx: &mut Evaluation<'_>, id: BrokerId, report: &BrokerReport) {
     let mut corrupt = Vec::new();
     for fault in &report.faults {
         match *fault {
             Fault::RecordsLost { partition, first, last } => {
-                add_lost_records(evaluation, partition, first, last)
+                add_lost_records(cx, partition, first, last)
             }
             Fault::LogCorrupt { lane } => corrupt.push(lane),
             Fault::FileLost { lane, directory, ref problem } => {
                 let path = report.disks.get(usize::from(directory)).map_or(".", |disk| &disk.path);
-                add_lost_file(evaluation, id, lane, &format!("{path}/{problem}"));
+                add_lost_file(cx, id, lane, &format!("{path}/{problem}"));
             }
             _ => {}
         }
     }
 
     // A lane can be repaired only if it has other replicas to copy from.
-    let is_replicated = |lane: &LaneId| {
-        evaluation.facts.view.lane(*lane).is_some_and(|record| record.is_replicated())
-    };
+    let is_replicated =
+        |lane: &LaneId| cx.facts.view.lane(*lane).is_some_and(|record| record.is_replicated());
     let (repairable, lost): (Vec<_>, Vec<_>) = corrupt.into_iter().partition(is_replicated);
     if !repairable.is_empty() {
-        let summary = format!(
-            "{} is repairing corrupt entries of {}",
-            evaluation.broker(id),
-            evaluation.lanes(&repairable)
-        );
-        evaluation.add(
+        let summary =
+            format!("{} is repairing corrupt entries of {}", cx.broker(id), cx.lanes(&repairable));
+        cx.add(
             Condition::DataRepairing,
             id,
             summary,
@@ -171,20 +161,17 @@ fn check_data(evaluation: &mut Evaluation<'_>, id: BrokerId, report: &BrokerRepo
         );
     }
     if !lost.is_empty() {
-        let summary = format!(
-            "{} cannot repair corrupt entries of {}",
-            evaluation.broker(id),
-            evaluation.lanes(&lost)
-        );
+        let summary =
+            format!("{} cannot repair corrupt entries of {}", cx.broker(id), cx.lanes(&lost));
         let advice = "check the disk; the broker's log names the segment, which is deleted once all its \
             records have expired or been trimmed";
-        evaluation.add(Condition::DataLost, id, summary, advice);
+        cx.add(Condition::DataLost, id, summary, advice);
     }
 }
 
 /// Reports a lost file. `problem` is a sentence that begins with the file's path.
-fn add_lost_file(evaluation: &mut Evaluation<'_>, id: BrokerId, lane: LaneId, problem: &str) {
-    let (condition, state, advice) = match evaluation.facts.view.lane(lane) {
+fn add_lost_file(cx: &mut Evaluation<'_>, id: BrokerId, lane: LaneId, problem: &str) {
+    let (condition, state, advice) = match cx.facts.view.lane(lane) {
         Some(record) if record.is_replicated() => (
             Condition::DataRepairing,
             "is waiting for the other replicas to restore",
@@ -204,37 +191,27 @@ fn add_lost_file(evaluation: &mut Evaluation<'_>, id: BrokerId, lane: LaneId, pr
              and start with an empty data directory",
         ),
     };
-    let broker = evaluation.broker(id);
-    let lanes = evaluation.lanes(&[lane]);
+    let broker = cx.broker(id);
+    let lanes = cx.lanes(&[lane]);
     let summary = format!("{broker} {state} {lanes}: {}", problem.escape_debug());
-    evaluation.add(condition, format!("{id}/{lane}"), summary, advice);
+    cx.add(condition, format!("{id}/{lane}"), summary, advice);
 }
 
-fn add_lost_records(
-    evaluation: &mut Evaluation<'_>,
-    partition: PartitionId,
-    first: Offset,
-    last: Offset,
-) {
+fn add_lost_records(cx: &mut Evaluation<'_>, partition: PartitionId, first: Offset, last: Offset) {
     let owner = partition.without_queue_state();
-    let Some(topic) = evaluation.facts.view.state().topic_of(owner) else { return };
+    let Some(topic) = cx.facts.view.state().topic_of(owner) else { return };
     let (name, index) = (&topic.name, topic.index_of(owner).unwrap_or(0));
     if partition != owner {
         let summary = format!(
             "topic {name}, partition {index}, has lost queue state: finished records may be delivered again"
         );
         let advice = "check the disks, and create the topic's queues again if they are missing";
-        return evaluation.add(
-            Condition::DataLost,
-            format!("{name}/{index}/queues"),
-            summary,
-            advice,
-        );
+        return cx.add(Condition::DataLost, format!("{name}/{index}/queues"), summary, advice);
     }
     let summary = format!(
         "topic {name}, partition {index}, has lost records in offsets {first} to {last}: no replica can read them"
     );
-    let has_bucket = evaluation.facts.view.state().bucket().is_some();
+    let has_bucket = cx.facts.view.state().bucket().is_some();
     let places = if has_bucket { "disks and the bucket" } else { "disks" };
     let ending = if topic.settings.cleanup.policy == CleanupPolicy::Compact {
         "compaction never removes these offsets: produce the current value of every key again, and \
@@ -247,10 +224,10 @@ fn add_lost_records(
          the intact records before them",
         last.0.saturating_add(1)
     );
-    evaluation.add(Condition::DataLost, format!("{name}/{index}"), summary, &advice);
+    cx.add(Condition::DataLost, format!("{name}/{index}"), summary, &advice);
 }
 
-fn check_keys(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
+fn check_keys(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
     match fault {
         Fault::CertificateEnds { setting, seconds_left } => {
             let condition = match *seconds_left {
@@ -261,102 +238,96 @@ fn check_keys(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
                 0 => "has expired".to_owned(),
                 seconds => format!("expires in {}", duration(seconds)),
             };
-            let summary =
-                format!("a certificate in `{setting}` of {} {state}", evaluation.broker(id));
+            let summary = format!("a certificate in `{setting}` of {} {state}", cx.broker(id));
             let advice = match &**setting {
                 "security.key" => "replace the authority with `corelogd rotate-key`",
                 _ => "replace it in the file; the broker needs no restart",
             };
-            evaluation.add(condition, format!("{id}/{setting}"), summary, advice);
+            cx.add(condition, format!("{id}/{setting}"), summary, advice);
         }
         Fault::KeysNotReloaded { problem } => {
             let problem = problem.trim_end_matches('.');
-            let summary = format!(
-                "{} has a problem with keys or certificates: {problem}",
-                evaluation.broker(id)
-            );
+            let summary =
+                format!("{} has a problem with keys or certificates: {problem}", cx.broker(id));
             let advice = "fix it before the broker restarts, since a restart drops any former keys";
-            evaluation.add(Condition::KeysNotReloaded, id, summary, advice);
+            cx.add(Condition::KeysNotReloaded, id, summary, advice);
         }
         _ => {}
     }
 }
 
-fn check_activity(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
+fn check_activity(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
     match fault {
         Fault::RecentlyRepaired => {
-            let summary = format!("{} has just repaired corrupt entries", evaluation.broker(id));
-            evaluation.add(
+            let summary = format!("{} has just repaired corrupt entries", cx.broker(id));
+            cx.add(
                 Condition::DataRepairing,
                 id,
                 summary,
                 "check the disk; the broker's log names the files",
             );
         }
-        Fault::PoolForwarded { pool } => super::pool_rules::on_forwarded(evaluation, id, *pool),
+        Fault::PoolForwarded { pool } => super::pool_rules::on_forwarded(cx, id, *pool),
         Fault::RecentlyRefusedConnections => {
-            let summary =
-                format!("{} is refusing connections above its limit", evaluation.broker(id));
+            let summary = format!("{} is refusing connections above its limit", cx.broker(id));
             let advice = "close idle clients, or raise `network.connections_max` or \
                 `network.connections_per_address_max`";
-            evaluation.add(Condition::ConnectionsRefused, id, summary, advice);
+            cx.add(Condition::ConnectionsRefused, id, summary, advice);
         }
         Fault::AuditDropped { dropped, unstored } => {
             let summary = format!(
                 "{} is dropping audit events: {dropped} lost since it started, and \
                  {unstored} are only in its own log",
-                evaluation.broker(id)
+                cx.broker(id)
             );
             let advice = "find the flood with `corelog audit --since -10m` and block its \
                 addresses, or make the topic __audit writable again";
-            evaluation.add(Condition::AuditDropped, id, summary, advice);
+            cx.add(Condition::AuditDropped, id, summary, advice);
         }
         Fault::LogLinesDropped { lines } => {
-            let summary = format!(
-                "{} is dropping log lines: {lines} lost since it started",
-                evaluation.broker(id)
-            );
+            let summary =
+                format!("{} is dropping log lines: {lines} lost since it started", cx.broker(id));
             let advice = "check the program that reads its stderr, such as journald or the \
                 container's logging driver, and the disk behind it";
-            evaluation.add(Condition::LogLinesDropped, id, summary, advice);
+            cx.add(Condition::LogLinesDropped, id, summary, advice);
         }
         Fault::OpenFilesScarce { files, files_max } => {
             let summary = format!(
                 "{} has {files} files open, and its limit leaves {files_max} for them",
-                evaluation.broker(id)
+                cx.broker(id)
             );
             let advice = "raise the open file limit (`LimitNOFILE`, `ulimit -n`) and restart \
                 the broker, before it fails to create a segment";
-            evaluation.add(Condition::OpenFilesScarce, id, summary, advice);
+            cx.add(Condition::OpenFilesScarce, id, summary, advice);
         }
-        _ => check_producers(evaluation, id, fault),
+        _ => check_producers(cx, id, fault),
     }
 }
 
-fn check_producers(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
+fn check_producers(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
     match fault {
         Fault::ProducersOfAccountEvicted { lane, account } => {
             let summary = format!(
                 "{account:?} has filled the producer table in {}: a retry of its forgotten \
                  producers may fail, or be stored twice if it is a Kafka client",
-                evaluation.lanes(&[*lane])
+                cx.lanes(&[*lane])
             );
             let advice = "let that application reuse its producers, or slow it down with `corelog \
                 quota set --producer-ids`";
-            evaluation.add(Condition::ProducersEvicted, lane, summary, advice);
+            cx.add(Condition::ProducersEvicted, lane, summary, advice);
         }
         Fault::TransactionsCrowd { lane, account, topic, cause } => {
-            add_crowding(evaluation, *lane, account, topic, *cause)
+            add_crowding(cx, *lane, account, topic, *cause)
         }
         Fault::ProducersEvicted { lane } => {
             let summary = format!(
                 "the producer table is full in {}: a retry of a forgotten producer may fail, \
                  or be stored twice if it is a Kafka client",
-                evaluation.lanes(&[*lane])
+                cx.lanes(&[*lane])
             );
             let advice = "reuse producers instead of creating new ones, add lanes, or raise \
                 `log.segment_bytes` and `memory.shard_bytes` if `producers_max` is low";
-            evaluation.add(Condition::ProducersEvicted, lane, summary, advice);
+            cx.add(Condition::ProducersEvicted, lane, summary, advice);
         }
         Fault::TransactionOverdue { producer, topic, index } => {
             let producer = producer.0;
@@ -368,14 +339,14 @@ fn check_producers(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault)
                 "bring back the lanes of `__transactions`; if they are available, run `corelog \
                  transaction abort --topic {topic} --partition {index} --producer {producer}`"
             );
-            evaluation.add(Condition::TransactionStuck, topic, summary, &advice);
+            cx.add(Condition::TransactionStuck, topic, summary, &advice);
         }
-        _ => check_group(evaluation, id, fault),
+        _ => check_group(cx, id, fault),
     }
 }
 
 fn add_crowding(
-    evaluation: &mut Evaluation<'_>,
+    cx: &mut Evaluation<'_>,
     lane: LaneId,
     account: &str,
     topic: &str,
@@ -401,26 +372,24 @@ fn add_crowding(
             brokers, resume the cleaner if it is paused, and stop the program that aborts"
             .to_string(),
     };
-    evaluation.add(Condition::TransactionStuck, format!("lane {}", lane.0), summary, &advice);
+    cx.add(Condition::TransactionStuck, format!("lane {}", lane.0), summary, &advice);
 }
 
-fn check_group(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
+fn check_group(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
     match fault {
         Fault::GroupStuck { name } => {
-            let summary = format!(
-                "group {name:?} is stuck in a rebalance, coordinated by {}",
-                evaluation.broker(id)
-            );
+            let summary =
+                format!("group {name:?} is stuck in a rebalance, coordinated by {}", cx.broker(id));
             let advice = "find the member that is still revoking with `corelog group describe`, \
                 and restart its program";
-            evaluation.add(Condition::GroupStuck, name, summary, advice);
+            cx.add(Condition::GroupStuck, name, summary, advice);
         }
         Fault::GroupUnowned { name, partitions } => {
             let summary =
                 format!("group {name:?} is stuck: no member reads {partitions} of its partitions");
             let advice = "find the partitions without an owner with `corelog group lag`; add or \
                 restart members, upgrade their client, or raise `memory.shard_bytes`";
-            evaluation.add(Condition::GroupStuck, name, summary, advice);
+            cx.add(Condition::GroupStuck, name, summary, advice);
         }
         Fault::GroupStandstill { name, topic, index, offset, removals, reason } => {
             let summary = format!(
@@ -429,7 +398,7 @@ fn check_group(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
             );
             let advice = "check the application's log; raise `processing_max` for slow \
                 records, or stop the members and skip the record with `corelog group reset`";
-            evaluation.add(Condition::GroupStuck, name, summary, advice);
+            cx.add(Condition::GroupStuck, name, summary, advice);
         }
         Fault::GroupLostRecords { name, topic, index, records } => {
             let summary = format!(
@@ -438,13 +407,13 @@ fn check_group(evaluation: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
             );
             let advice = "see `corelog group lag`; raise the topic's retention, or add members; \
                 this clears after 10 minutes without a loss";
-            evaluation.add(Condition::GroupLostRecords, name, summary, advice);
+            cx.add(Condition::GroupLostRecords, name, summary, advice);
         }
-        _ => check_queue(evaluation, fault),
+        _ => check_queue(cx, fault),
     }
 }
 
-fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
+fn check_queue(cx: &mut Evaluation<'_>, fault: &Fault) {
     match fault {
         Fault::QueueOutOfMemory { name, topic, index }
         | Fault::QueueHoldsBack { name, topic, index, .. } => {
@@ -462,7 +431,7 @@ fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
             // partitions would not take over any waiting jobs.
             let advice = "see `corelog queue describe`; retry failed jobs now with `corelog queue release`, \
                 or remove waiting ones with `corelog queue cancel`";
-            evaluation.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);
+            cx.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);
         }
         Fault::DeadLettersStalled { name, topic, index } => {
             let summary = format!(
@@ -470,7 +439,7 @@ fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
             );
             let advice = "the log of the partition's leader names the cause; fix the dead-letter \
                 topic, or choose another with `corelog queue alter`";
-            evaluation.add(Condition::QueueStuck, format!("{topic}/{name}/dead"), summary, advice);
+            cx.add(Condition::QueueStuck, format!("{topic}/{name}/dead"), summary, advice);
         }
         Fault::WorkerFailing { name, topic, worker, account, records } => {
             let summary = format!(
@@ -480,7 +449,7 @@ fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
             let advice = "check that worker's log, and fix or stop it; if all workers fail, \
                 inspect the jobs with `corelog queue peek`; this clears when it accepts a job";
             let subject = format!("{topic}/{name}/{worker:016x}");
-            evaluation.add(Condition::WorkerFailing, subject, summary, advice);
+            cx.add(Condition::WorkerFailing, subject, summary, advice);
         }
         Fault::QueueLostJobs { name, topic, index, records } => {
             let summary = format!(
@@ -490,7 +459,7 @@ fn check_queue(evaluation: &mut Evaluation<'_>, fault: &Fault) {
             let advice = "raise the topic's retention, add workers, or delete the queue if it is \
                 unused; the status of the queue counts unreadable jobs; this clears after 10 minutes \
                 without a loss";
-            evaluation.add(Condition::QueueLostJobs, format!("{topic}/{name}"), summary, advice);
+            cx.add(Condition::QueueLostJobs, format!("{topic}/{name}"), summary, advice);
         }
         _ => {}
     }

@@ -34,27 +34,27 @@ const UPGRADE_TO_REPAIR: &str = "put the objects back from their older versions,
     cluster upgrade`, after which the cluster repairs the bucket";
 
 /// Returns the cluster's tiered storage activity, if it has a bucket. Runs after the disk checks.
-pub fn apply(evaluation: &mut Evaluation<'_>) -> Option<BucketActivity> {
-    let facts = evaluation.facts;
+pub fn apply(cx: &mut Evaluation<'_>) -> Option<BucketActivity> {
+    let facts = cx.facts;
     let record = facts.view.state().bucket().filter(|record| record.generation > 0)?;
-    let mut activity = sum(evaluation);
+    let mut activity = sum(cx);
 
-    check_reads(evaluation, &mut activity);
-    check_condition(evaluation, record);
-    check_record(evaluation, record);
+    check_reads(cx, &mut activity);
+    check_condition(cx, record);
+    check_record(cx, record);
     if record.is_owner() {
-        check_uploads(evaluation, &mut activity);
-        check_keeper(evaluation, &mut activity);
-        check_point_age(evaluation, record, &activity);
-        explain_full_disks(evaluation, record, &activity);
+        check_uploads(cx, &mut activity);
+        check_keeper(cx, &mut activity);
+        check_point_age(cx, record, &activity);
+        explain_full_disks(cx, record, &activity);
     }
     Some(activity)
 }
 
-fn sum(evaluation: &Evaluation<'_>) -> BucketActivity {
-    let state = evaluation.facts.view.state();
+fn sum(cx: &Evaluation<'_>) -> BucketActivity {
+    let state = cx.facts.view.state();
     let mut all = BucketReport::default();
-    for (broker, report) in evaluation.reports() {
+    for (broker, report) in cx.reports() {
         let mut part = report.bucket.clone().unwrap_or_default();
         // A deposed leader may still report its lane.
         part.lanes.retain(|used| {
@@ -65,7 +65,7 @@ fn sum(evaluation: &Evaluation<'_>) -> BucketActivity {
 
     let total = |of: fn(&LaneUse) -> u64| all.lanes.iter().map(of).fold(0, u64::saturating_add);
     let evicted = total(|lane| lane.evicted_partitions.into());
-    let disks = evaluation.reports().flat_map(|(_, report)| &report.disks);
+    let disks = cx.reports().flat_map(|(_, report)| &report.disks);
     BucketActivity {
         backlog_bytes: total(|lane| lane.backlog_bytes),
         history_bytes: total(|lane| lane.history_bytes),
@@ -84,7 +84,7 @@ fn sum(evaluation: &Evaluation<'_>) -> BucketActivity {
     }
 }
 
-fn check_condition(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
+fn check_condition(cx: &mut Evaluation<'_>, record: &BucketRecord) {
     let url = &record.url;
     let condition = &record.inspections.condition;
     let (finding, advice) = match (condition, condition.defects()) {
@@ -100,7 +100,7 @@ fn check_condition(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
         (_, Some(defects)) if record.is_owner() => {
             let summary =
                 format!("the bucket {url} is being repaired: {}", shortened(&defects.finding));
-            return evaluation.add(Condition::BucketFailing, "repair", summary, AWAIT_REPAIR);
+            return cx.add(Condition::BucketFailing, "repair", summary, AWAIT_REPAIR);
         }
         _ => return,
     };
@@ -109,10 +109,10 @@ fn check_condition(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
         "the bucket {url} is damaged, so no records are evicted from disk: {}",
         shortened(finding)
     );
-    evaluation.add(Condition::BucketDamaged, "", summary, &advice);
+    cx.add(Condition::BucketDamaged, "", summary, &advice);
 }
 
-fn check_record(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
+fn check_record(cx: &mut Evaluation<'_>, record: &BucketRecord) {
     let url = &record.url;
     // A read-only bucket is not a problem if the operator has detached it on purpose.
     if let BucketRole::ReadOnly { reason } = &record.role
@@ -125,7 +125,7 @@ fn check_record(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
             let advice = "move all clients to the other cluster, copy the records that only this one has (see \
                 operating/disasters.md), and stop it; to keep this cluster instead, stop the other one at \
                 once, and run `corelog bucket attach --take-over` with that URL";
-            return evaluation.add(Condition::ClusterSuperseded, "", summary, advice);
+            return cx.add(Condition::ClusterSuperseded, "", summary, advice);
         }
 
         let summary =
@@ -135,7 +135,7 @@ fn check_record(evaluation: &mut Evaluation<'_>, record: &BucketRecord) {
              the bucket, or says why it cannot; otherwise stop this cluster, or accept its state \
              with `corelog bucket detach`"
         );
-        evaluation.add(Condition::BucketReadOnly, "", summary, &advice);
+        cx.add(Condition::BucketReadOnly, "", summary, &advice);
     }
 }
 
@@ -150,15 +150,15 @@ fn shortened(finding: &str) -> String {
     format!("{clauses}, and more in `corelog bucket status`")
 }
 
-fn check_reads(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) {
-    for (broker, report) in evaluation.reports() {
+fn check_reads(cx: &mut Evaluation<'_>, activity: &mut BucketActivity) {
+    for (broker, report) in cx.reports() {
         let failure = report.bucket.as_ref().and_then(|bucket| bucket.read_failure.as_ref());
         let Some(FailedRead { partition, offset, cause, is_defect }) = failure else { continue };
-        let Some(topic) = evaluation.facts.view.state().topic_of(*partition) else { continue };
+        let Some(topic) = cx.facts.view.state().topic_of(*partition) else { continue };
 
         let summary = format!(
             "{} cannot read topic {}, partition {}, at offset {offset} from the bucket: {cause}",
-            evaluation.broker(broker),
+            cx.broker(broker),
             topic.name,
             topic.index_of(*partition).unwrap_or(0),
         );
@@ -170,16 +170,16 @@ fn check_reads(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) {
             false => CHECK_BUCKET,
         };
         activity.read_failure.clone_from(&summary);
-        evaluation.add(Condition::BucketFailing, format!("{broker}/reads"), summary, advice);
+        cx.add(Condition::BucketFailing, format!("{broker}/reads"), summary, advice);
     }
 }
 
-fn check_uploads(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) {
-    for (broker, report) in evaluation.reports() {
+fn check_uploads(cx: &mut Evaluation<'_>, activity: &mut BucketActivity) {
+    for (broker, report) in cx.reports() {
         let failure = report.bucket.as_ref().and_then(|bucket| bucket.upload_failure.as_ref());
         let Some((lane, cause)) = failure else { continue };
 
-        let name = evaluation.broker(broker);
+        let name = cx.broker(broker);
         activity.upload_failure = if *lane == LaneId::METADATA {
             format!(
                 "{name} cannot use the bucket, and is transferring its leaderships to brokers that can: {cause}"
@@ -187,25 +187,20 @@ fn check_uploads(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity)
         } else {
             format!("{name} cannot upload lane {lane}: {cause}")
         };
-        if evaluation.holds.has_lasted(Symptom::UploadsFail(broker), UPLOAD_FAILURE_TIME) {
+        if cx.holds.has_lasted(Symptom::UploadsFail(broker), UPLOAD_FAILURE_TIME) {
             let outlook = activity.seconds_until_full.map_or(String::new(), |seconds| {
                 format!(", and a disk is full in about {}", duration(seconds))
             });
             let backlog = ByteSize(activity.backlog_bytes);
             let summary =
                 format!("{}; the cluster's backlog is {backlog}{outlook}", activity.upload_failure);
-            evaluation.add(
-                Condition::BucketFailing,
-                format!("{broker}/uploads"),
-                summary,
-                CHECK_BUCKET,
-            );
+            cx.add(Condition::BucketFailing, format!("{broker}/uploads"), summary, CHECK_BUCKET);
         }
     }
 }
 
-fn check_keeper(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) {
-    let keeper = evaluation
+fn check_keeper(cx: &mut Evaluation<'_>, activity: &mut BucketActivity) {
+    let keeper = cx
         .reports()
         .find_map(|(broker, report)| Some((broker, report.bucket.as_ref()?.keeper.as_ref()?)));
     let Some((broker, KeeperReport { point_failure, inspection_failure, inspection })) = keeper
@@ -221,38 +216,25 @@ fn check_keeper(evaluation: &mut Evaluation<'_>, activity: &mut BucketActivity) 
     if let Some(cause) = inspection_failure {
         let summary = format!(
             "{} cannot inspect the bucket, so it deletes no unused objects: {cause}",
-            evaluation.broker(broker)
+            cx.broker(broker)
         );
         activity.inspection_failure.clone_from(&summary);
-        evaluation.add(
-            Condition::BucketFailing,
-            format!("{broker}/inspection"),
-            summary,
-            CHECK_BUCKET,
-        );
+        cx.add(Condition::BucketFailing, format!("{broker}/inspection"), summary, CHECK_BUCKET);
     }
 }
 
-fn check_point_age(
-    evaluation: &mut Evaluation<'_>,
-    record: &BucketRecord,
-    activity: &BucketActivity,
-) {
+fn check_point_age(cx: &mut Evaluation<'_>, record: &BucketRecord, activity: &BucketActivity) {
     let age_ms_max =
         (POINT_INTERVALS_MAX * record.settings.point_interval_ms).max(POINT_AGE_MS_MIN);
     let state = match record.points.newest {
-        None if evaluation
-            .holds
-            .has_lasted(Symptom::NoRestorePoint, Nanos::from_millis(age_ms_max)) =>
-        {
+        None if cx.holds.has_lasted(Symptom::NoRestorePoint, Nanos::from_millis(age_ms_max)) => {
             "the cluster has no restore point yet".to_owned()
         }
         None => return,
         Some(point) => {
-            let age_ms =
-                evaluation.facts.now.wall.0.saturating_sub(point.time.0).max(0).cast_unsigned();
+            let age_ms = cx.facts.now.wall.0.saturating_sub(point.time.0).max(0).cast_unsigned();
             if age_ms <= age_ms_max
-                || !evaluation.holds.has_lasted(Symptom::OldRestorePoint, OLD_POINT_TIME)
+                || !cx.holds.has_lasted(Symptom::OldRestorePoint, OLD_POINT_TIME)
             {
                 return;
             }
@@ -272,20 +254,16 @@ fn check_point_age(
              speed at which old records are uploaded",
         ),
     };
-    evaluation.add(Condition::RestorePointOld, "", format!("{state}; {cause}"), advice);
+    cx.add(Condition::RestorePointOld, "", format!("{state}; {cause}"), advice);
 }
 
 /// Adds a hint about the bucket to each full-disk problem. A disk that is low on space normally evicts records by
 /// itself, so an operator should first check why eviction is not possible.
-fn explain_full_disks(
-    evaluation: &mut Evaluation<'_>,
-    record: &BucketRecord,
-    activity: &BucketActivity,
-) {
+fn explain_full_disks(cx: &mut Evaluation<'_>, record: &BucketRecord, activity: &BucketActivity) {
     if record.may_evict() && activity.upload_failure.is_empty() {
         return;
     }
-    for ((condition, _), finding) in &mut evaluation.findings {
+    for ((condition, _), finding) in &mut cx.findings {
         if matches!(condition, Condition::DiskFull | Condition::DiskNearlyFull) {
             finding.advice.insert_str(
                 0,

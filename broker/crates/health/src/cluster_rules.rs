@@ -25,33 +25,31 @@ const CLOCK_OFF_MS: u64 = 2_000;
 /// below this percentage.
 const METADATA_SHARE_PERCENT: usize = 90;
 
-pub fn apply(evaluation: &mut Evaluation<'_>) {
-    check_membership(evaluation);
-    if evaluation.facts.view.state().lanes().is_empty()
-        || evaluation.facts.membership == Membership::Removed
-    {
+pub fn apply(cx: &mut Evaluation<'_>) {
+    check_membership(cx);
+    if cx.facts.view.state().lanes().is_empty() || cx.facts.membership == Membership::Removed {
         return;
     }
-    let unreachable = find_unreachable(evaluation);
-    evaluation.unreachable.clone_from(&unreachable);
-    if is_cut_off(evaluation) {
+    let unreachable = find_unreachable(cx);
+    cx.unreachable.clone_from(&unreachable);
+    if is_cut_off(cx) {
         // This broker is the one that is cut off, and the others may be healthy. Report only that, because any problem
         // reported about the other brokers or about quorums would be a guess.
-        report_cut_off(evaluation);
+        report_cut_off(cx);
     } else {
-        report_unreachable(evaluation);
-        report_twins(evaluation);
-        let absent = check_replicas(evaluation, &unreachable);
-        check_quorums(evaluation, &absent);
-        check_replica_count(evaluation);
+        report_unreachable(cx);
+        report_twins(cx);
+        let absent = check_replicas(cx, &unreachable);
+        check_quorums(cx, &absent);
+        check_replica_count(cx);
     }
-    check_clocks(evaluation);
-    check_metadata_shares(evaluation);
+    check_clocks(cx);
+    check_metadata_shares(cx);
 }
 
 /// Reports the largest account that has nearly used up its share of topics, partitions or configs.
-fn check_metadata_shares(evaluation: &mut Evaluation<'_>) {
-    let shares = evaluation.facts.view.state().shares();
+fn check_metadata_shares(cx: &mut Evaluation<'_>) {
+    let shares = cx.facts.view.state().shares();
     let mut nearly_full: Vec<_> =
         shares.filter(|share| share.held * 100 > share.ceiling * METADATA_SHARE_PERCENT).collect();
     nearly_full.sort_by_key(|share| Reverse(share.held));
@@ -62,15 +60,15 @@ fn check_metadata_shares(evaluation: &mut Evaluation<'_>) {
         let summary =
             format!("account {:?} has {held} {name}, and may have {ceiling}", account.to_string());
         let advice = "remove its unused topics with `corelog topic delete`, or create new ones from another account";
-        evaluation.add(Condition::ShareNearlyFull, name, summary, advice);
+        cx.add(Condition::ShareNearlyFull, name, summary, advice);
     }
 }
 
-fn check_membership(evaluation: &mut Evaluation<'_>) {
-    let facts = evaluation.facts;
-    let ids = evaluation.brokers.keys().copied();
+fn check_membership(cx: &mut Evaluation<'_>) {
+    let facts = cx.facts;
+    let ids = cx.brokers.keys().copied();
     let awaited: Vec<_> = ids.filter(|id| *id != facts.me && !facts.linked.contains(id)).collect();
-    for (id, report) in evaluation.reports() {
+    for (id, report) in cx.reports() {
         let (state, advice) = match report.membership {
             Membership::Member => continue,
             Membership::Removed
@@ -78,7 +76,7 @@ fn check_membership(evaluation: &mut Evaluation<'_>) {
                     && let Some((by, reason)) = &facts.rejection =>
             {
                 (
-                    format!("has given up, as it is not accepted by {}", evaluation.broker(*by)),
+                    format!("has given up, as it is not accepted by {}", cx.broker(*by)),
                     reason.as_str(),
                 )
             }
@@ -90,15 +88,14 @@ fn check_membership(evaluation: &mut Evaluation<'_>) {
                 if id == facts.me
                     && let Some((by, reason)) = &facts.rejection =>
             {
-                (format!("is not accepted by {}", evaluation.broker(*by)), reason.as_str())
+                (format!("is not accepted by {}", cx.broker(*by)), reason.as_str())
             }
             Membership::Starting if id == facts.me && !awaited.is_empty() => (
-                format!("is starting and waiting for {}", evaluation.name_brokers(awaited.clone())),
+                format!("is starting and waiting for {}", cx.name_brokers(awaited.clone())),
                 "start the missing brokers: a first start needs all of `cluster.brokers`, a later one a majority",
             ),
             Membership::Starting
-                if id == facts.me
-                    || evaluation.holds.has_lasted(Symptom::Starting(id), MISSING) =>
+                if id == facts.me || cx.holds.has_lasted(Symptom::Starting(id), MISSING) =>
             {
                 (
                     "is starting, and has not caught up with the metadata".into(),
@@ -106,38 +103,29 @@ fn check_membership(evaluation: &mut Evaluation<'_>) {
                 )
             }
             Membership::Starting => continue,
-            Membership::OutOfDate if is_any_current(evaluation) => (
+            Membership::OutOfDate if is_any_current(cx) => (
                 "is out of date: it is not receiving or not storing metadata changes".into(),
                 "check its disk, which may be hung, and its network; clients use the other brokers meanwhile",
             ),
             // Without a quorum all brokers are out of date, and another health check reports why.
             Membership::OutOfDate => continue,
         };
-        evaluation.add(
-            Condition::BrokerNotReady,
-            id,
-            format!("{} {state}", evaluation.broker(id)),
-            advice,
-        );
+        cx.add(Condition::BrokerNotReady, id, format!("{} {state}", cx.broker(id)), advice);
     }
 }
 
 /// Whether a quorum has recently confirmed the metadata of a reachable broker.
-fn is_any_current(evaluation: &Evaluation<'_>) -> bool {
-    evaluation.reports().any(|(_, report)| report.membership == Membership::Member)
+fn is_any_current(cx: &Evaluation<'_>) -> bool {
+    cx.reports().any(|(_, report)| report.membership == Membership::Member)
 }
 
-fn find_unreachable(evaluation: &mut Evaluation<'_>) -> BTreeSet<BrokerId> {
+fn find_unreachable(cx: &mut Evaluation<'_>) -> BTreeSet<BrokerId> {
     let mut unreachable = BTreeSet::new();
-    for (&id, broker) in
-        evaluation.brokers.iter().filter(|(_, broker)| broker.current_report().is_none())
-    {
-        let is_expected = evaluation.facts.membership == Membership::Starting
-            || evaluation.facts.linked.contains(&id);
+    for (&id, broker) in cx.brokers.iter().filter(|(_, broker)| broker.current_report().is_none()) {
+        let is_expected =
+            cx.facts.membership == Membership::Starting || cx.facts.linked.contains(&id);
         let patience = if is_expected { GRACE } else { DIAL };
-        if broker.report.is_some()
-            || evaluation.holds.has_lasted(Symptom::NoReportYet(id), patience)
-        {
+        if broker.report.is_some() || cx.holds.has_lasted(Symptom::NoReportYet(id), patience) {
             unreachable.insert(id);
         }
     }
@@ -145,84 +133,79 @@ fn find_unreachable(evaluation: &mut Evaluation<'_>) -> BTreeSet<BrokerId> {
 }
 
 /// Whether losing the voters for which `is_absent` holds would break the metadata quorum.
-fn break_quorum(evaluation: &Evaluation<'_>, is_absent: impl Fn(&BrokerId) -> bool) -> bool {
-    let voters = &evaluation.facts.voters;
+fn break_quorum(cx: &Evaluation<'_>, is_absent: impl Fn(&BrokerId) -> bool) -> bool {
+    let voters = &cx.facts.voters;
     voters.iter().filter(|voter| is_absent(voter)).count() > voters.len().saturating_sub(1) / 2
 }
 
 /// Whether this broker cannot reach a quorum, while the silent brokers may have one among themselves.
-fn is_cut_off(evaluation: &Evaluation<'_>) -> bool {
-    let voters = &evaluation.facts.voters;
-    let may_serve = |id: &&BrokerId| {
-        !evaluation.facts.down.contains(id) && admission_wait(evaluation, **id).is_none()
-    };
-    let silent = voters.iter().filter(|id| evaluation.unreachable.contains(id)).filter(may_serve);
+fn is_cut_off(cx: &Evaluation<'_>) -> bool {
+    let voters = &cx.facts.voters;
+    let may_serve =
+        |id: &&BrokerId| !cx.facts.down.contains(id) && admission_wait(cx, **id).is_none();
+    let silent = voters.iter().filter(|id| cx.unreachable.contains(id)).filter(may_serve);
     silent.count() > voters.len() / 2
 }
 
 /// Why the broker has not been admitted yet, if it is running with empty data directories.
-fn admission_wait(evaluation: &Evaluation<'_>, id: BrokerId) -> Option<AdmissionWait> {
-    evaluation.facts.waiting_empty.iter().find(|(waiting, _)| *waiting == id).map(|(_, wait)| *wait)
+fn admission_wait(cx: &Evaluation<'_>, id: BrokerId) -> Option<AdmissionWait> {
+    cx.facts.waiting_empty.iter().find(|(waiting, _)| *waiting == id).map(|(_, wait)| *wait)
 }
 
-fn report_cut_off(evaluation: &mut Evaluation<'_>) {
-    let (me, others) =
-        (evaluation.facts.me, evaluation.name_brokers(evaluation.unreachable.iter().copied()));
+fn report_cut_off(cx: &mut Evaluation<'_>) {
+    let (me, others) = (cx.facts.me, cx.name_brokers(cx.unreachable.iter().copied()));
     let summary = format!(
         "{} is cut off from {others}: it serves no clients, and cannot tell whether the others do",
-        evaluation.broker(me)
+        cx.broker(me)
     );
     let advice = "run `corelog cluster status`, which asks all brokers; then check the network, \
         or the hosts that do not answer";
-    evaluation.add(Condition::BrokerCutOff, me, summary, advice);
+    cx.add(Condition::BrokerCutOff, me, summary, advice);
 }
 
-fn report_unreachable(evaluation: &mut Evaluation<'_>) {
-    for id in evaluation.unreachable.clone() {
-        if let Some(wait) = admission_wait(evaluation, id) {
-            let (broker, reason) = (evaluation.broker(id), wait.reason());
+fn report_unreachable(cx: &mut Evaluation<'_>) {
+    for id in cx.unreachable.clone() {
+        if let Some(wait) = admission_wait(cx, id) {
+            let (broker, reason) = (cx.broker(id), wait.reason());
             let summary =
                 format!("{broker} is back with an empty data directory, which waits {reason}");
-            evaluation.add(Condition::BrokerNotReady, id, summary, wait.advice());
+            cx.add(Condition::BrokerNotReady, id, summary, wait.advice());
             continue;
         }
 
-        let summary = format!("{} is unreachable", evaluation.broker(id));
-        let replacement =
-            replacement(evaluation, id).map(|how| format!("; if its disk is lost, {how}"));
+        let summary = format!("{} is unreachable", cx.broker(id));
+        let replacement = replacement(cx, id).map(|how| format!("; if its disk is lost, {how}"));
         let advice = format!(
             "start it, or check its host and the network{}",
             replacement.unwrap_or_default()
         );
-        evaluation.add(Condition::BrokerUnreachable, id, summary, &advice);
+        cx.add(Condition::BrokerUnreachable, id, summary, &advice);
     }
 }
 
 /// Reports processes that use a running broker's number with different data directories.
-fn report_twins(evaluation: &mut Evaluation<'_>) {
-    for &(id, wait) in &evaluation.facts.waiting_empty {
-        if wait == AdmissionWait::FormerRuns && !evaluation.unreachable.contains(&id) {
+fn report_twins(cx: &mut Evaluation<'_>) {
+    for &(id, wait) in &cx.facts.waiting_empty {
+        if wait == AdmissionWait::FormerRuns && !cx.unreachable.contains(&id) {
             let summary = format!(
                 "a process with other data directories has the number of {}, and is refused",
-                evaluation.broker(id)
+                cx.broker(id)
             );
             let advice = "give the new process another number, or stop one of the two";
-            evaluation.add(Condition::BrokerNotReady, format!("{id}/twin"), summary, advice);
+            cx.add(Condition::BrokerNotReady, format!("{id}/twin"), summary, advice);
         }
     }
 }
 
 /// Advice on how to copy a broker's replicas elsewhere. Returns `None` without a quorum, because the command needs a
 /// quorum.
-fn replacement(evaluation: &Evaluation<'_>, id: BrokerId) -> Option<String> {
-    if break_quorum(evaluation, |voter| evaluation.unreachable.contains(voter)) {
+fn replacement(cx: &Evaluation<'_>, id: BrokerId) -> Option<String> {
+    if break_quorum(cx, |voter| cx.unreachable.contains(voter)) {
         return None;
     }
-    let state = evaluation.facts.view.state();
+    let state = cx.facts.view.state();
     let has_spare_broker = |lane: &LaneRecord| {
-        evaluation
-            .reports()
-            .any(|(other, _)| lane.replica(other).is_none() && !state.is_draining(other))
+        cx.reports().any(|(other, _)| lane.replica(other).is_none() && !state.is_draining(other))
     };
     let mut lanes = state.lanes().iter().filter(|lane| lane.replica(id).is_some());
     if lanes.clone().any(|lane| !lane.is_replicated()) {
@@ -242,21 +225,21 @@ fn replacement(evaluation: &Evaluation<'_>, id: BrokerId) -> Option<String> {
 }
 
 /// The members of each quorum: the metadata's voters, then each lane's replicas.
-fn replica_sets(evaluation: &Evaluation<'_>) -> Vec<(LaneId, Vec<BrokerId>)> {
-    let lanes = evaluation.facts.view.state().lanes().iter();
+fn replica_sets(cx: &Evaluation<'_>) -> Vec<(LaneId, Vec<BrokerId>)> {
+    let lanes = cx.facts.view.state().lanes().iter();
     let lanes =
         lanes.map(|lane| (lane.id, lane.replicas.iter().map(|replica| replica.broker).collect()));
-    [(LaneId::METADATA, evaluation.facts.voters.clone())].into_iter().chain(lanes).collect()
+    [(LaneId::METADATA, cx.facts.voters.clone())].into_iter().chain(lanes).collect()
 }
 
 /// Returns the replicas that do not count towards their quorum.
 fn check_replicas(
-    evaluation: &mut Evaluation<'_>,
+    cx: &mut Evaluation<'_>,
     unreachable: &BTreeSet<BrokerId>,
 ) -> BTreeSet<(LaneId, BrokerId)> {
     let mut absent = BTreeSet::new();
     let mut silent = BTreeSet::new();
-    for (lane, brokers) in replica_sets(evaluation) {
+    for (lane, brokers) in replica_sets(cx) {
         absent.extend(
             brokers
                 .into_iter()
@@ -266,7 +249,7 @@ fn check_replicas(
     }
 
     let mut behind: BTreeMap<BrokerId, (Vec<LaneId>, u64)> = BTreeMap::new();
-    for (id, report) in evaluation.reports() {
+    for (id, report) in cx.reports() {
         let (mut unflushed, mut copying) = (Vec::new(), Vec::new());
         for fault in &report.faults {
             match *fault {
@@ -288,60 +271,56 @@ fn check_replicas(
             absent.extend(copying.iter().map(|lane| (*lane, id)));
             let summary = format!(
                 "{} has a new data directory, and is copying {}",
-                evaluation.broker(id),
-                evaluation.lanes(&copying)
+                cx.broker(id),
+                cx.lanes(&copying)
             );
             let advice = "keep the other replicas running: the new replicas do not count in elections until \
                 they have caught up";
-            evaluation.add(Condition::DataRepairing, format!("{id}/new"), summary, advice);
+            cx.add(Condition::DataRepairing, format!("{id}/new"), summary, advice);
         }
         if !unflushed.is_empty() {
-            let broker = evaluation.broker(id);
-            let lanes = evaluation.lanes(&unflushed);
+            let broker = cx.broker(id);
+            let lanes = cx.lanes(&unflushed);
             let summary =
                 format!("{broker} has waited more than 10 s for its disk to fsync {lanes}");
             let advice = "check that broker's disk: it is hung or overloaded";
-            evaluation.add(Condition::ReplicaBehind, format!("{id}/disk"), summary, advice);
+            cx.add(Condition::ReplicaBehind, format!("{id}/disk"), summary, advice);
         }
     }
 
     // A replica is reported only after a delay, so that a quick restart raises no problem.
     let mut missing: BTreeMap<BrokerId, Vec<LaneId>> = BTreeMap::new();
     for (lane, broker) in &absent | &silent {
-        if evaluation.holds.has_lasted(Symptom::NoReplica(lane, broker), MISSING) {
+        if cx.holds.has_lasted(Symptom::NoReplica(lane, broker), MISSING) {
             absent.insert((lane, broker));
             // Leave out a replica whose disk has failed, because the disk is reported as its own problem, which
             // includes the remedy.
-            if !has_failed_log(evaluation, broker, lane) {
+            if !has_failed_log(cx, broker, lane) {
                 missing.entry(broker).or_default().push(lane);
             }
         }
     }
 
     for (id, lanes) in missing {
-        let summary = format!(
-            "{} is missing as a replica of {}",
-            evaluation.broker(id),
-            evaluation.lanes(&lanes)
-        );
-        let replacement = replacement(evaluation, id).map(|how| format!(", or {how}"));
+        let summary = format!("{} is missing as a replica of {}", cx.broker(id), cx.lanes(&lanes));
+        let replacement = replacement(cx, id).map(|how| format!(", or {how}"));
         let advice = format!("bring the broker back{}", replacement.unwrap_or_default());
-        evaluation.add(Condition::ReplicaMissing, id, summary, &advice);
+        cx.add(Condition::ReplicaMissing, id, summary, &advice);
     }
     for (id, (lanes, entries)) in behind {
-        let broker = evaluation.broker(id);
-        let lanes = evaluation.lanes(&lanes);
+        let broker = cx.broker(id);
+        let lanes = cx.lanes(&lanes);
         let summary =
             format!("{broker} is more than 10 s behind in {lanes}; missing entries: {entries}");
         let advice = "if the number does not decrease, check that broker's disk and network";
-        evaluation.add(Condition::ReplicaBehind, id, summary, advice);
+        cx.add(Condition::ReplicaBehind, id, summary, advice);
     }
     absent
 }
 
 /// Whether a running broker reports that the disk holding this lane has failed.
-fn has_failed_log(evaluation: &Evaluation<'_>, broker: BrokerId, lane: LaneId) -> bool {
-    let report = evaluation.brokers.get(&broker).and_then(|known| known.current_report());
+fn has_failed_log(cx: &Evaluation<'_>, broker: BrokerId, lane: LaneId) -> bool {
+    let report = cx.brokers.get(&broker).and_then(|known| known.current_report());
     let is_failure =
         |fault: &Fault| matches!(*fault, Fault::LogFailed { lane: of, .. } if of == lane);
     report.is_some_and(|report| report.faults.iter().any(is_failure) && !report.has_lost_file(lane))
@@ -349,10 +328,10 @@ fn has_failed_log(evaluation: &Evaluation<'_>, broker: BrokerId, lane: LaneId) -
 
 /// Reports lanes that have fewer replicas than they should, even though more are possible. This happens when brokers
 /// have joined or a change was interrupted.
-fn check_replica_count(evaluation: &mut Evaluation<'_>) {
-    let state = evaluation.facts.view.state();
+fn check_replica_count(cx: &mut Evaluation<'_>) {
+    let state = cx.facts.view.state();
     let brokers = state.brokers().filter(|broker| !state.is_draining(broker.id)).count();
-    let count = replicas_possible(usize::from(evaluation.facts.replicas_wanted), brokers);
+    let count = replicas_possible(usize::from(cx.facts.replicas_wanted), brokers);
     let short: Vec<&LaneRecord> =
         state.lanes().iter().filter(|lane| lane.replicas.len() < count).collect();
     let Some(fewest) = short.iter().map(|lane| lane.replicas.len()).min() else { return };
@@ -360,9 +339,9 @@ fn check_replica_count(evaluation: &mut Evaluation<'_>) {
     let copies = if fewest == 1 { "1 replica".into() } else { format!("{fewest} replicas") };
     let summary = format!(
         "only {copies} of {}, although {brokers} brokers could keep {count}",
-        evaluation.lanes(&lanes)
+        cx.lanes(&lanes)
     );
-    evaluation.add(
+    cx.add(
         Condition::TooFewReplicas,
         "",
         summary,
@@ -381,9 +360,9 @@ struct Affected {
 
 impl Affected {
     /// The steps that restore the lanes' replicas. Returns `None` if no replica is missing.
-    fn cure(&self, evaluation: &Evaluation<'_>) -> Option<String> {
+    fn cure(&self, cx: &Evaluation<'_>) -> Option<String> {
         let step = |verb: &str, brokers: &BTreeSet<BrokerId>| {
-            let names = evaluation.name_brokers(brokers.iter().copied());
+            let names = cx.name_brokers(brokers.iter().copied());
             (!brokers.is_empty()).then(|| format!("{verb} {names}"))
         };
         let return_brokers = step("bring back", &self.lacking);
@@ -395,27 +374,26 @@ impl Affected {
     }
 }
 
-fn check_quorums(evaluation: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
+fn check_quorums(cx: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
     let mut served: BTreeSet<_> =
-        evaluation.reports().flat_map(|(_, report)| &report.served).copied().collect();
+        cx.reports().flat_map(|(_, report)| &report.served).copied().collect();
     // A broker that is starting or out of date may not know the controller, and is already reported by another check.
-    let has_own_finding = match evaluation.facts.membership {
+    let has_own_finding = match cx.facts.membership {
         Membership::Starting => true,
-        Membership::OutOfDate => is_any_current(evaluation),
+        Membership::OutOfDate => is_any_current(cx),
         Membership::Member | Membership::Removed => false,
     };
-    served
-        .extend((evaluation.facts.knows_controller || has_own_finding).then_some(LaneId::METADATA));
+    served.extend((cx.facts.knows_controller || has_own_finding).then_some(LaneId::METADATA));
 
     let [mut metadata, mut lost, mut at_risk] = <[Affected; 3]>::default();
     // Skip empty sets, which occur when this broker's metadata has failed and it knows no voters.
     for (lane, mut brokers) in
-        replica_sets(evaluation).into_iter().filter(|(_, brokers)| !brokers.is_empty())
+        replica_sets(cx).into_iter().filter(|(_, brokers)| !brokers.is_empty())
     {
         let tolerated = (brokers.len() - 1) / 2;
         brokers.retain(|broker| absent.contains(&(lane, *broker)));
         let is_leaderless =
-            !served.contains(&lane) && evaluation.holds.has_lasted(Symptom::NoLeader(lane), GRACE);
+            !served.contains(&lane) && cx.holds.has_lasted(Symptom::NoLeader(lane), GRACE);
         let affected = match is_leaderless || brokers.len() > tolerated {
             true if lane == LaneId::METADATA => &mut metadata,
             true => &mut lost,
@@ -424,7 +402,7 @@ fn check_quorums(evaluation: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, Bro
         };
         affected.lanes.push(lane);
         for broker in brokers {
-            match has_failed_log(evaluation, broker, lane) {
+            match has_failed_log(cx, broker, lane) {
                 true => affected.with_failed_disk.insert(broker),
                 false => affected.lacking.insert(broker),
             };
@@ -444,40 +422,39 @@ fn check_quorums(evaluation: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, Bro
         if affected.lanes.is_empty() {
             continue;
         }
-        let summary = format!("no quorum for {}: {consequence}", evaluation.lanes(&affected.lanes));
-        let advice = match affected.cure(evaluation) {
+        let summary = format!("no quorum for {}: {consequence}", cx.lanes(&affected.lanes));
+        let advice = match affected.cure(cx) {
             Some(cure) => format!("{cure}{last_resort}"),
             None => {
                 "the replicas are reachable, but no leader is serving: check their disks and logs"
                     .into()
             }
         };
-        evaluation.add(Condition::QuorumLost, subject, summary, &advice);
+        cx.add(Condition::QuorumLost, subject, summary, &advice);
     }
 
-    if let Some(cure) = at_risk.cure(evaluation) {
-        let summary = format!("one more failure would stop {}", evaluation.lanes(&at_risk.lanes));
+    if let Some(cure) = at_risk.cure(cx) {
+        let summary = format!("one more failure would stop {}", cx.lanes(&at_risk.lanes));
         let advice = format!("{cure} before you stop another broker");
-        evaluation.add(Condition::QuorumAtRisk, "", summary, &advice);
+        cx.add(Condition::QuorumAtRisk, "", summary, &advice);
     }
 }
 
 /// Compares each clock with the median, so that all brokers blame the same clock.
-fn check_clocks(evaluation: &mut Evaluation<'_>) {
+fn check_clocks(cx: &mut Evaluation<'_>) {
     let mut clocks: Vec<_> =
-        evaluation.reports().map(|(id, _)| (evaluation.brokers[&id].clock_ahead_ms, id)).collect();
+        cx.reports().map(|(id, _)| (cx.brokers[&id].clock_ahead_ms, id)).collect();
     clocks.sort_unstable();
     let Some(&(median, _)) = clocks.get(clocks.len().saturating_sub(1) / 2) else { return };
     for (ahead_ms, id) in clocks {
         let off_ms = ahead_ms.abs_diff(median);
-        if off_ms > CLOCK_OFF_MS && evaluation.holds.has_lasted(Symptom::ClockOff(id), GRACE) {
+        if off_ms > CLOCK_OFF_MS && cx.holds.has_lasted(Symptom::ClockOff(id), GRACE) {
             let direction = if ahead_ms > median { "ahead of" } else { "behind" };
-            let (broker, time) =
-                (evaluation.broker(id), duration(off_ms.saturating_add(500) / 1_000));
+            let (broker, time) = (cx.broker(id), duration(off_ms.saturating_add(500) / 1_000));
             let summary = format!("the clock of {broker} is {time} {direction} the other brokers");
             let advice = "check the time synchronization (NTP): append times, retention and delays depend on it; \
                 beyond 10 s the broker transfers its leaderships, and a clock that is ahead expires no records";
-            evaluation.add(Condition::ClockOff, id, summary, advice);
+            cx.add(Condition::ClockOff, id, summary, advice);
         }
     }
 }

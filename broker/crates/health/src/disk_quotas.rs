@@ -95,12 +95,12 @@ impl PartitionSizes {
 }
 
 /// Sums the reports, and adds a problem for each quota that is full or nearly full.
-pub(crate) fn apply(evaluation: &mut Evaluation<'_>) -> DiskQuotas {
-    let state = evaluation.facts.view.state();
+pub(crate) fn apply(cx: &mut Evaluation<'_>) -> DiskQuotas {
+    let state = cx.facts.view.state();
     let own_epoch_sum = epoch_sum(state);
 
     let mut sums: BTreeMap<&Pattern, u64> = BTreeMap::new();
-    let parts = evaluation.reports().map(|(_, report)| &report.led_bytes);
+    let parts = cx.reports().map(|(_, report)| &report.led_bytes);
     for used in parts.filter(|part| part.epoch_sum == own_epoch_sum).flat_map(|part| &part.uses) {
         let sum = sums.entry(&used.topics).or_default();
         *sum = sum.saturating_add(used.bytes);
@@ -110,7 +110,7 @@ pub(crate) fn apply(evaluation: &mut Evaluation<'_>) -> DiskQuotas {
     for (quota, (pattern, limit)) in state.access().disk_quotas().enumerate() {
         let bytes = sums.get(pattern).copied().unwrap_or(0);
         result.uses.push(DiskQuotaUse { topics: pattern.clone(), bytes });
-        add_finding(evaluation, pattern, bytes, limit);
+        add_finding(cx, pattern, bytes, limit);
         if bytes >= limit {
             for range in topics_of(state, pattern).flat_map(|topic| &topic.ranges) {
                 result.full.push(FullRange { first: range.first, count: range.count, quota });
@@ -124,7 +124,7 @@ pub(crate) fn apply(evaluation: &mut Evaluation<'_>) -> DiskQuotas {
     result
 }
 
-fn add_finding(evaluation: &mut Evaluation<'_>, pattern: &Pattern, bytes: u64, limit: u64) {
+fn add_finding(cx: &mut Evaluation<'_>, pattern: &Pattern, bytes: u64, limit: u64) {
     let (condition, state) = if bytes >= limit {
         (Condition::DiskQuotaFull, "full, so new records are refused")
     } else if bytes >= limit - limit / 5 {
@@ -142,7 +142,7 @@ fn add_finding(evaluation: &mut Evaluation<'_>, pattern: &Pattern, bytes: u64, l
         "keep less with `corelog topic alter --retention` or `corelog topic trim`, or allow more with \
          `corelog quota set --topic '{pattern}' --disk SIZE`"
     );
-    evaluation.add(condition, pattern, summary, &advice);
+    cx.add(condition, pattern, summary, &advice);
 }
 
 /// The topics covered by a quota. Internal topics are exempt, because groups, transactions and the audit log must keep

@@ -8,8 +8,8 @@ use super::evaluation::Evaluation;
 use super::wording::duration;
 
 /// Runs after the checks that report unreachable brokers.
-pub fn apply(evaluation: &mut Evaluation<'_>) {
-    let Some(healing) = evaluation.reports().find_map(|(_, report)| report.healing) else { return };
+pub fn apply(cx: &mut Evaluation<'_>) {
+    let Some(healing) = cx.reports().find_map(|(_, report)| report.healing) else { return };
     let lost = healing.replicas_lost;
 
     // Too few brokers and a missing quorum are reported by other checks.
@@ -26,15 +26,15 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
             format!("healing has stopped, because no disk has room; lost replicas: {lost}"),
             "add a disk or a broker, or free space: healing leaves a tenth of each disk free",
         ),
-        _ => return add_outlook(evaluation, healing),
+        _ => return add_outlook(cx, healing),
     };
-    evaluation.add(Condition::HealingStopped, "", summary, advice);
+    cx.add(Condition::HealingStopped, "", summary, advice);
 }
 
 /// Adds a note to each unreachable-broker problem, saying that self-healing may make a manual command unnecessary.
-fn add_outlook(evaluation: &mut Evaluation<'_>, healing: HealingStatus) {
-    let state = evaluation.facts.view.state();
-    let working = evaluation.reports().filter(|(id, _)| !state.is_draining(*id)).count();
+fn add_outlook(cx: &mut Evaluation<'_>, healing: HealingStatus) {
+    let state = cx.facts.view.state();
+    let working = cx.reports().filter(|(id, _)| !state.is_draining(*id)).count();
     let replicas = usize::from(state.new_topic_replicas());
     let outlook = match healing.state {
         HealingState::Waiting if replicas >= 3 && working >= replicas => {
@@ -48,7 +48,7 @@ fn add_outlook(evaluation: &mut Evaluation<'_>, healing: HealingStatus) {
         _ => return,
     };
 
-    for ((condition, _), finding) in &mut evaluation.findings {
+    for ((condition, _), finding) in &mut cx.findings {
         if *condition == Condition::BrokerUnreachable {
             finding.advice += &outlook;
         }

@@ -9,8 +9,8 @@ use super::Condition;
 use super::evaluation::Evaluation;
 use super::report::Membership;
 
-pub fn apply(evaluation: &mut Evaluation<'_>) {
-    let facts = evaluation.facts;
+pub fn apply(cx: &mut Evaluation<'_>) {
+    let facts = cx.facts;
     let state = facts.view.state();
     if facts.membership != Membership::Member || state.brokers().nth(1).is_none() {
         return;
@@ -25,11 +25,11 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
         }
         let summary = format!(
             "{} lacks {}, which other brokers have: those clients may not reach its partitions",
-            evaluation.broker(broker.id),
+            cx.broker(broker.id),
             missing.join(" and ")
         );
         let advice = "give all brokers listeners with the same names, and restart that broker";
-        evaluation.add(Condition::ListenerMissing, broker.id, summary, advice);
+        cx.add(Condition::ListenerMissing, broker.id, summary, advice);
     }
 }
 

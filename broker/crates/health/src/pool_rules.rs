@@ -17,8 +17,8 @@ use super::wording::listed;
 /// How long after a restart clients may take to find their shards, and the controller may take to begin its moves.
 const SETTLING: Nanos = Nanos::from_secs(30);
 
-pub fn apply(evaluation: &mut Evaluation<'_>) {
-    let facts = evaluation.facts;
+pub fn apply(cx: &mut Evaluation<'_>) {
+    let facts = cx.facts;
     if facts.membership != Membership::Member {
         return;
     }
@@ -29,9 +29,9 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
     if is_too_old && !facts.own_record.options.pools.is_empty() {
         let summary = format!(
             "{} has pools, for which the cluster's version is too old",
-            evaluation.broker(facts.me)
+            cx.broker(facts.me)
         );
-        evaluation.add(
+        cx.add(
             Condition::PoolMissing,
             facts.me,
             summary,
@@ -40,16 +40,16 @@ pub fn apply(evaluation: &mut Evaluation<'_>) {
     }
 
     for broker in facts.view.brokers_or_single() {
-        check_shards(evaluation, broker);
-        check_listed_lanes(evaluation, broker);
-        check_disks(evaluation, broker);
+        check_shards(cx, broker);
+        check_listed_lanes(cx, broker);
+        check_disks(cx, broker);
     }
 }
 
 /// Reports the lanes that a broker runs outside their pool. Empty lanes do not count, so the problem for a removed pool
 /// clears when the pool's last topic is gone.
-fn check_shards(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
-    let state = evaluation.facts.view.state();
+fn check_shards(cx: &mut Evaluation<'_>, broker: &BrokerRecord) {
+    let state = cx.facts.view.state();
     let mut outside: BTreeMap<PoolName, Vec<LaneId>> = BTreeMap::new();
     for lane in state.lanes() {
         if let Some(pool) = lane.pool()
@@ -64,17 +64,17 @@ fn check_shards(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
     for (pool, lanes) in outside {
         let summary = format!(
             "{} runs {} outside the pool {pool:?}, together with other topics",
-            evaluation.broker(broker.id),
-            evaluation.lanes(&lanes)
+            cx.broker(broker.id),
+            cx.lanes(&lanes)
         );
         let advice =
             "give that broker the pool, with the same `lanes` as the others, and restart it";
-        evaluation.add(Condition::PoolMissing, format!("{}/{pool}", broker.id), summary, advice);
+        cx.add(Condition::PoolMissing, format!("{}/{pool}", broker.id), summary, advice);
     }
 }
 
-fn check_listed_lanes(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
-    let state = evaluation.facts.view.state();
+fn check_listed_lanes(cx: &mut Evaluation<'_>, broker: &BrokerRecord) {
+    let state = cx.facts.view.state();
     for pool in &broker.options.pools {
         let is_available =
             |lane: &LaneRecord| lane.class.purpose.made_for().is_none_or(|name| name == pool.name);
@@ -86,12 +86,12 @@ fn check_listed_lanes(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
 
         let summary = format!(
             "{} cannot give {} to the pool {:?}: the number is unknown, or belongs to another pool",
-            evaluation.broker(broker.id),
+            cx.broker(broker.id),
             listed("lane", wrong.iter()),
             pool.name
         );
         let advice = "correct `lanes` in its `pools`, and restart it; `corelog topic describe` shows a topic's lanes";
-        evaluation.add(
+        cx.add(
             Condition::PoolMissing,
             format!("{}/{}/lanes", broker.id, pool.name),
             summary,
@@ -102,7 +102,7 @@ fn check_listed_lanes(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
 
 /// Reports replicas that are on the wrong disk for their pool. The controller moves such replicas automatically, so a
 /// problem here means that the controller cannot move them.
-fn check_disks(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
+fn check_disks(cx: &mut Evaluation<'_>, broker: &BrokerRecord) {
     let with_disk: Vec<PoolName> = broker
         .options
         .pools
@@ -115,7 +115,7 @@ fn check_disks(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
     }
 
     let mut misplaced = Vec::new();
-    for lane in evaluation.facts.view.state().lanes() {
+    for lane in cx.facts.view.state().lanes() {
         let Some(placement) = lane.placement(broker.id) else { continue };
         if placement.disk_move.is_some() {
             return;
@@ -126,31 +126,25 @@ fn check_disks(evaluation: &mut Evaluation<'_>, broker: &BrokerRecord) {
         }
     }
 
-    if !misplaced.is_empty() && evaluation.holds.has_lasted(Symptom::WrongDisk(broker.id), SETTLING)
-    {
+    if !misplaced.is_empty() && cx.holds.has_lasted(Symptom::WrongDisk(broker.id), SETTLING) {
         let summary = format!(
             "{} cannot move {} to the data directory that its pools require",
-            evaluation.broker(broker.id),
-            evaluation.lanes(&misplaced)
+            cx.broker(broker.id),
+            cx.lanes(&misplaced)
         );
         let advice = "make room on that disk, or replace it if it has failed: see `corelog cluster status --all`";
-        evaluation.add(Condition::PoolNotIsolated, format!("{}/disk", broker.id), summary, advice);
+        cx.add(Condition::PoolNotIsolated, format!("{}/disk", broker.id), summary, advice);
     }
 }
 
-pub fn on_forwarded(evaluation: &mut Evaluation<'_>, broker: BrokerId, pool: PoolName) {
-    if evaluation.holds.has_lasted(Symptom::ForwardedToPool(broker), SETTLING) {
+pub fn on_forwarded(cx: &mut Evaluation<'_>, broker: BrokerId, pool: PoolName) {
+    if cx.holds.has_lasted(Symptom::ForwardedToPool(broker), SETTLING) {
         let summary = format!(
             "producers reach the pool {pool:?} of {} through another shard, whose load delays them",
-            evaluation.broker(broker)
+            cx.broker(broker)
         );
         let advice =
             "set `kafka.nodes = \"shards\"`, so that Kafka clients connect to the pool's shards";
-        evaluation.add(
-            Condition::PoolNotIsolated,
-            format!("{broker}/pool/{pool}"),
-            summary,
-            advice,
-        );
+        cx.add(Condition::PoolNotIsolated, format!("{broker}/pool/{pool}"), summary, advice);
     }
 }

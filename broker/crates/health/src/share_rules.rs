@@ -8,12 +8,12 @@ use super::Condition;
 use super::evaluation::Evaluation;
 use super::shares::{Holder, Resource, ResourceUse, share_percent};
 
-pub fn apply(evaluation: &mut Evaluation<'_>) {
-    for (id, report) in evaluation.reports() {
+pub fn apply(cx: &mut Evaluation<'_>) {
+    for (id, report) in cx.reports() {
         for shortage in &report.shortages {
-            let summary = summary(shortage, &evaluation.broker(id));
+            let summary = summary(shortage, &cx.broker(id));
             let subject = format!("{id}/{}", shortage.resource.name());
-            evaluation.add(Condition::ShareNearlyFull, subject, summary, &advice(shortage));
+            cx.add(Condition::ShareNearlyFull, subject, summary, &advice(shortage));
         }
     }
 }

@@ -44,7 +44,7 @@ pub struct Mended {
 pub struct Journals<'a> {
     metadata: &'a State,
     partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
-    offset_jumps: OffsetJumps,
+    jumps: OffsetJumps,
     now: Wall,
     stored: Ledger,
     /// The replayed coordinator of each journal partition in the lane that is being copied.
@@ -60,22 +60,12 @@ impl<'a> Journals<'a> {
     pub fn new(
         metadata: &'a State,
         partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
-        offset_jumps: OffsetJumps,
+        jumps: OffsetJumps,
         now: Wall,
     ) -> Self {
         let (groups, transactions, unreadable, mended) = Default::default();
         let stored = Ledger::new(u32::MAX as usize);
-        Self {
-            metadata,
-            partitions,
-            offset_jumps,
-            now,
-            stored,
-            groups,
-            transactions,
-            unreadable,
-            mended,
-        }
+        Self { metadata, partitions, jumps, now, stored, groups, transactions, unreadable, mended }
     }
 
     /// Replays a batch, which may belong to any partition. The caller must pass a lane's batches in log order.
@@ -127,7 +117,7 @@ impl<'a> Journals<'a> {
         };
         let offset_jump_of = |partition| {
             let end = self.partitions.get(&partition)?.next_offset;
-            Some(end..end.advance(self.offset_jumps.offsets_in(self.metadata.topic_of(partition)?)))
+            Some(end..end.advance(self.jumps.offsets_in(self.metadata.topic_of(partition)?)))
         };
 
         let mut batches = Vec::new();

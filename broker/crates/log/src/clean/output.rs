@@ -105,8 +105,8 @@ impl Output {
 
     fn put(&mut self, memory: &mut dyn Memory, header: &EntryHeader, body: Body<'_>) {
         let bytes = header.entry_bytes();
-        let is_full = |write_group: &OpenWriteGroup| {
-            write_group.len + bytes > WRITE_GROUP_BYTES || !write_group.has_room_for(bytes)
+        let is_full = |group: &OpenWriteGroup| {
+            group.len + bytes > WRITE_GROUP_BYTES || !group.has_room_for(bytes)
         };
         if self.open.as_ref().is_some_and(is_full) {
             self.close_write_group(memory);
@@ -115,11 +115,11 @@ impl Output {
         let ActiveSegment { write_groups, position, .. } = self.segment;
         let open =
             || OpenWriteGroup::open(memory, write_groups, position, header.lsn, bytes, Vec::new());
-        let write_group = self.open.get_or_insert_with(open);
-        write_group.make_room(memory, bytes);
+        let group = self.open.get_or_insert_with(open);
+        group.make_room(memory, bytes);
         // The read has verified the body already.
-        write_group.copy_body(memory, body, true).expect("a body begins with its checksum");
-        let start = write_group.push(memory, header);
+        group.copy_body(memory, body, true).expect("a body begins with its checksum");
+        let start = group.push(memory, header);
 
         self.next = header.next_lsn();
         self.segment.note(header);
@@ -128,24 +128,16 @@ impl Output {
             self.segment.index(
                 at,
                 &mut self.partitions.list[at as usize],
-                Indexed::of(
-                    header,
-                    write_group.body(memory, header, start),
-                    position + start as u64,
-                ),
+                Indexed::of(header, group.body(memory, header, start), position + start as u64),
             );
         }
     }
 
     fn close_write_group(&mut self, memory: &mut dyn Memory) {
-        let Some(write_group) = self.open.take() else { return };
-        write_group.finish(memory, self.segment.nonce, write_group.number, write_group.first_lsn);
-        let len = write_group.disk_bytes() as u32;
-        self.ready.push_back(Blocks {
-            position: write_group.position,
-            slot: write_group.slot,
-            len,
-        });
+        let Some(group) = self.open.take() else { return };
+        group.finish(memory, self.segment.nonce, group.number, group.first_lsn);
+        let len = group.disk_bytes() as u32;
+        self.ready.push_back(Blocks { position: group.position, slot: group.slot, len });
         self.segment.position += u64::from(len);
         self.segment.write_groups += 1;
     }

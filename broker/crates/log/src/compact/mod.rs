@@ -146,8 +146,8 @@ impl Compactor {
     /// Returns the cycle number up to which this replica has completed all strict compaction cycles, or `None` if no
     /// purge is in progress.
     pub fn purged_cycle(&self, image: &HousekeepingImage) -> Option<Lsn> {
-        let is_purge = |compaction_offset: &CompactionOffset| {
-            matches!(compaction_offset.tombstones, Tombstones::Purging { .. })
+        let is_purge = |compaction: &CompactionOffset| {
+            matches!(compaction.tombstones, Tombstones::Purging { .. })
         };
         if !image.compactions.iter().any(is_purge) {
             return None;
@@ -155,10 +155,10 @@ impl Compactor {
 
         // A follower reports one number for the whole lane, so the slowest partition decides. If no partition has a
         // strict cycle left, the result is `checkpoint_end`, the highest number that any cycle can have so far.
-        let unfinished = image.compactions.iter().filter_map(|compaction_offset| {
-            let progress = self.partitions.get(&PartitionId(compaction_offset.partition));
+        let unfinished = image.compactions.iter().filter_map(|compaction| {
+            let progress = self.partitions.get(&PartitionId(compaction.partition));
             let purged = progress.map_or(0, Progress::purged_cycle);
-            (purged < compaction_offset.strict_cycle).then_some(purged)
+            (purged < compaction.strict_cycle).then_some(purged)
         });
         Some(Lsn(unfinished.min().unwrap_or(image.checkpoint_end)))
     }
@@ -185,19 +185,16 @@ impl Compactor {
         // The oldest compaction cycle is scanned first, so that no partition starves.
         let due = self
             .compaction_offsets(image)
-            .filter(|(compaction_offset, progress)| progress.is_scan_due(compaction_offset, now));
-        let next = due
-            .map(|(compaction_offset, _)| *compaction_offset)
-            .min_by_key(|compaction_offset| compaction_offset.cycle);
-        self.gather_strict_rewrites(image, next.map(|compaction_offset| compaction_offset.cycle));
+            .filter(|(compaction, progress)| progress.is_scan_due(compaction, now));
+        let next = due.map(|(compaction, _)| *compaction).min_by_key(|compaction| compaction.cycle);
+        self.gather_strict_rewrites(image, next.map(|compaction| compaction.cycle));
 
         if self.scan.is_none()
             && may_scan
-            && let Some(compaction_offset) = next
-            && let Some(progress) =
-                self.partitions.get_mut(&PartitionId(compaction_offset.partition))
+            && let Some(compaction) = next
+            && let Some(progress) = self.partitions.get_mut(&PartitionId(compaction.partition))
         {
-            self.scan = Some(Box::new(progress.begin_scan(compaction_offset, now)));
+            self.scan = Some(Box::new(progress.begin_scan(compaction, now)));
         }
     }
 
@@ -207,11 +204,8 @@ impl Compactor {
         image: &'a HousekeepingImage,
     ) -> impl Iterator<Item = (&'a CompactionOffset, &'a Progress)> {
         let compaction_offsets = image.compactions.iter();
-        compaction_offsets.filter_map(|compaction_offset| {
-            Some((
-                compaction_offset,
-                self.partitions.get(&PartitionId(compaction_offset.partition))?,
-            ))
+        compaction_offsets.filter_map(|compaction| {
+            Some((compaction, self.partitions.get(&PartitionId(compaction.partition))?))
         })
     }
 
@@ -219,14 +213,13 @@ impl Compactor {
     /// segment.
     fn sum_by_segment(&mut self, image: &HousekeepingImage) {
         self.by_segment.clear();
-        for compaction_offset in &image.compactions {
-            let Some(progress) = self.partitions.get_mut(&PartitionId(compaction_offset.partition))
-            else {
+        for compaction in &image.compactions {
+            let Some(progress) = self.partitions.get_mut(&PartitionId(compaction.partition)) else {
                 continue;
             };
             progress.advance_purged_cycle();
 
-            let is_strict = progress.is_strict(compaction_offset);
+            let is_strict = progress.is_strict(compaction);
             for (lsn, bytes) in &progress.scan_result().superseded_bytes {
                 let sum = self.by_segment.entry(*lsn).or_default();
                 *sum = sum.plus(&Superseded { bytes: *bytes, is_strict });
@@ -239,11 +232,9 @@ impl Compactor {
     fn gather_strict_rewrites(&mut self, image: &HousekeepingImage, due_cycle: Option<u64>) {
         // Do not advance `gathered_cycle` while scan results are waiting for their rewrite. Otherwise the rewrite would
         // have to wait for each new cycle's scan as well, and might never start.
-        let is_result_waiting =
-            self.compaction_offsets(image).any(|(compaction_offset, progress)| {
-                progress.is_purging(compaction_offset)
-                    && progress.scanned_cycle() <= self.gathered_cycle
-            });
+        let is_result_waiting = self.compaction_offsets(image).any(|(compaction, progress)| {
+            progress.is_purging(compaction) && progress.scanned_cycle() <= self.gathered_cycle
+        });
         if !is_result_waiting {
             self.gathered_cycle = image.checkpoint_end;
         }
@@ -260,10 +251,10 @@ impl Compactor {
     /// Starts tracking a partition without a compaction policy when its aborted records are being purged, and stops
     /// when the purge ends.
     fn follow_purges(&mut self, image: &HousekeepingImage) {
-        for compaction_offset in &image.compactions {
-            let partition = PartitionId(compaction_offset.partition);
+        for compaction in &image.compactions {
+            let partition = PartitionId(compaction.partition);
             let policy = self.partitions.get(&partition).map(|progress| progress.policy());
-            match (policy, compaction_offset.tombstones) {
+            match (policy, compaction.tombstones) {
                 (None, Tombstones::Purging { .. }) => {
                     self.set_policy(partition, Some(Thinning::AbortedRecords))
                 }

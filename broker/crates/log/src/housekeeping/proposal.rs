@@ -14,7 +14,7 @@ use crate::step::Common;
 use crate::tier::{LogView, NextImage, Uploader, next_tier_image};
 
 pub struct Proposal {
-    compaction_offsets: Vec<CompactionOffset>,
+    compactions: Vec<CompactionOffset>,
     /// The tiered storage inputs for compaction, which include the next tiering state.
     bucket: BucketNeeds,
     /// The lane's time, in ms since the Unix epoch.
@@ -46,7 +46,7 @@ impl Proposal {
         let LogView { compactor, tail, partitions, .. } = log;
         let planner = CyclePlanner { config, compactor, tail, bucket: &bucket, time, now };
         Self {
-            compaction_offsets: planner.next_compaction_offsets(partitions),
+            compactions: planner.next_compaction_offsets(partitions),
             bucket,
             time,
             awaits_root_check,
@@ -56,7 +56,7 @@ impl Proposal {
     /// Whether the lane checkpoint would record a new decision, or allow the replicas to clean more segments.
     pub fn is_needed(&self, log: LogView<'_>, uploader: &Uploader) -> bool {
         let last = &log.tail.housekeeping;
-        if self.compaction_offsets != last.compactions || self.bucket.image != last.tier {
+        if self.compactions != last.compactions || self.bucket.image != last.tier {
             return true;
         }
 
@@ -85,7 +85,7 @@ impl Proposal {
     }
 
     pub(super) fn apply_to(self, image: &mut CheckpointImage) {
-        move_compaction_offsets(image, self.compaction_offsets, &self.bucket);
+        move_compaction_offsets(image, self.compactions, &self.bucket);
         image.housekeeping.tier = self.bucket.image;
     }
 }

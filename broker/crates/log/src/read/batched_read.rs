@@ -317,17 +317,17 @@ impl Reads {
     pub(super) fn start_batched_read(
         &mut self,
         cx: &mut ReadContext<'_, '_>,
-        mut batched_read: BatchedRead,
+        mut batched: BatchedRead,
     ) {
-        let (segment, count) = (batched_read.segment, batched_read.wants.len());
+        let (segment, count) = (batched.segment, batched.wants.len());
         let sealed = cx.segments.find_sealed(segment.sequence);
         if sealed.is_some_and(|sealed| sealed.trailer().is_some()) {
-            batched_read.take_pages(cx, &mut self.pages, 0..count);
+            batched.take_pages(cx, &mut self.pages, 0..count);
             if let Some(sealed) = cx.segments.find_sealed(segment.sequence) {
-                batched_read.list_page_reads(sealed);
+                batched.list_page_reads(sealed);
             }
         }
-        self.advance_batched_read(cx, batched_read);
+        self.advance_batched_read(cx, batched);
     }
 
     /// Starts a batched read that needs neither the index nor the batch filter.
@@ -339,7 +339,7 @@ impl Reads {
         positions: Range<u32>,
     ) {
         let in_blocks = block_start(positions.start.into())..blocks(positions.end.into());
-        let batched_read = BatchedRead {
+        let batched = BatchedRead {
             id,
             segment,
             receiver: Receiver::Reader,
@@ -352,7 +352,7 @@ impl Reads {
             requests: VecDeque::new(),
             first_request: 0,
         };
-        self.advance_batched_read(cx, batched_read);
+        self.advance_batched_read(cx, batched);
     }
 
     /// Called when the disk request with this number completes.
@@ -363,75 +363,66 @@ impl Reads {
         number: usize,
         done: &DiskDone,
     ) {
-        let Some(at) = self.batched_reads.iter().position(|batched_read| batched_read.id == read)
-        else {
+        let Some(at) = self.batched_reads.iter().position(|batched| batched.id == read) else {
             return;
         };
-        let mut batched_read = self.batched_reads.swap_remove(at);
-        batched_read.requests[number - batched_read.first_request].state = match done {
+        let mut batched = self.batched_reads.swap_remove(at);
+        batched.requests[number - batched.first_request].state = match done {
             DiskDone::Failed(_) => RequestState::Failed,
             _ => RequestState::Done,
         };
 
-        batched_read.take_completed(cx, &mut self.pages);
-        let is_of_load = batched_read.is_of_load();
-        self.advance_batched_read(cx, batched_read);
+        batched.take_completed(cx, &mut self.pages);
+        let is_of_load = batched.is_of_load();
+        self.advance_batched_read(cx, batched);
         if is_of_load {
             self.run_loads(cx);
         }
     }
 
-    fn advance_batched_read(
-        &mut self,
-        cx: &mut ReadContext<'_, '_>,
-        mut batched_read: BatchedRead,
-    ) {
-        let is_wanted = !cx.is_closing && !batched_read.requester.has_left();
+    fn advance_batched_read(&mut self, cx: &mut ReadContext<'_, '_>, mut batched: BatchedRead) {
+        let is_wanted = !cx.is_closing && !batched.requester.has_left();
         if !is_wanted {
-            batched_read.stop_reading();
+            batched.stop_reading();
         }
         // This stage has nothing left to read. If it was loading index pages, `plan` now lists the blocks that hold the
         // batches. In the other stages `plan` does nothing.
-        if batched_read.requests.is_empty() && batched_read.unsubmitted.is_empty() {
-            batched_read.plan(cx);
+        if batched.requests.is_empty() && batched.unsubmitted.is_empty() {
+            batched.plan(cx);
         }
-        if is_wanted && batched_read.receiver != Receiver::Canceled {
-            batched_read.submit_requests(cx, REQUESTS_MAX.div_ceil(self.batched_reads.len() + 1));
+        if is_wanted && batched.receiver != Receiver::Canceled {
+            batched.submit_requests(cx, REQUESTS_MAX.div_ceil(self.batched_reads.len() + 1));
         }
-        if !batched_read.requests.is_empty() {
-            return self.batched_reads.push(batched_read);
+        if !batched.requests.is_empty() {
+            return self.batched_reads.push(batched);
         }
 
         self.announce_room(cx.common);
-        let (filter, stop) = match batched_read.stage {
+        let (filter, stop) = match batched.stage {
             Stage::Loading { .. } => unreachable!("the plan follows the last page"),
             Stage::Filtering(filter, stop) => (filter, stop),
-            Stage::Extent { .. } if batched_read.receiver == Receiver::Canceled => return,
+            Stage::Extent { .. } if batched.receiver == Receiver::Canceled => return,
             Stage::Extent { found, .. } => {
                 let answer = found.map_or(Read::Failed, |piece| Read::Ready { bytes: piece.len });
-                let (read, pieces) = (batched_read.id, Vec::from_iter(found));
+                let (read, pieces) = (batched.id, Vec::from_iter(found));
                 return self.outcomes.push_back(ReadOutcome::Partition { read, answer, pieces });
             }
         };
 
         let (found, output) = filter.finish();
-        match batched_read.receiver {
+        match batched.receiver {
             Receiver::Reader => self.answer_reader(
                 cx,
-                batched_read.id,
-                batched_read.requester,
-                batched_read.segment,
-                &batched_read.wants[0],
+                batched.id,
+                batched.requester,
+                batched.segment,
+                &batched.wants[0],
                 &found,
             ),
             Receiver::Canceled => {}
             Receiver::Load(load) => {
-                let read_result = BatchedReadResult {
-                    found,
-                    output,
-                    stop,
-                    request_count: batched_read.first_request,
-                };
+                let read_result =
+                    BatchedReadResult { found, output, stop, request_count: batched.first_request };
                 return self.on_batched_read(cx, load, read_result);
             }
         }

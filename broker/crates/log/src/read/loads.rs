@@ -147,8 +147,7 @@ impl Reads {
         let bytes_max = (read_bytes_max / 4).clamp(1, BATCHED_READ_BYTES_MAX);
 
         while let Some(at) = self.loads.iter().position(|load| !load.is_running()) {
-            let running =
-                self.batched_reads.iter().filter(|batched_read| batched_read.is_of_load());
+            let running = self.batched_reads.iter().filter(|batched| batched.is_of_load());
             let reserved_bytes: usize = running.clone().map(BatchedRead::reserved_bytes).sum();
             if running.count() >= RUNNING_MAX || reserved_bytes > read_bytes_max / 2 {
                 return;

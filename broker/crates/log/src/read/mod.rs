@@ -179,14 +179,13 @@ pub struct Reads {
 impl Reads {
     pub fn is_reading(&self, sequence: u64) -> bool {
         self.jobs.iter().any(|job| job.segment.sequence == sequence)
-            || self.batched_reads.iter().any(|batched_read| batched_read.sequence() == sequence)
+            || self.batched_reads.iter().any(|batched| batched.sequence() == sequence)
     }
 
     /// Number of reads in flight, excluding those of loads. Loads have separate limits, so that consumers never keep a
     /// follower or the cleaner waiting.
     fn count(&self) -> usize {
-        self.jobs.len()
-            + self.batched_reads.iter().filter(|batched_read| !batched_read.is_of_load()).count()
+        self.jobs.len() + self.batched_reads.iter().filter(|batched| !batched.is_of_load()).count()
     }
 
     pub fn take_outcome(&mut self) -> Option<ReadOutcome> {
@@ -286,8 +285,8 @@ impl Reads {
         if let Some(job) = self.jobs.iter_mut().find(|job| job.id == read) {
             job.is_canceled = true;
         }
-        for batched_read in &mut self.batched_reads {
-            batched_read.cancel_if(read);
+        for batched in &mut self.batched_reads {
+            batched.cancel_if(read);
         }
     }
 
@@ -340,9 +339,9 @@ impl Reads {
             Ok((segment, want)) => {
                 let Some(id) = self.admit(cx, segment) else { return Read::Busy };
                 let (limits, requester) = (Limits::of(bytes_max), cx.common.requester.clone());
-                let batched_read =
+                let batched =
                     BatchedRead::new(id, segment, vec![want], limits, Receiver::Reader, requester);
-                self.start_batched_read(cx, batched_read);
+                self.start_batched_read(cx, batched);
                 Read::Waiting(id)
             }
             Err(lost) => {

@@ -96,7 +96,7 @@ pub struct Plan {
 struct Next {
     position: u32,
     want: usize,
-    index_entry: usize,
+    entry: usize,
 }
 
 impl Limits {
@@ -115,25 +115,20 @@ impl Want {
 }
 
 impl Plan {
-    /// Plans a read. `index_entries` has one index page per requested range, and the file is readable below `file_end`.
+    /// Plans a read. `entries` has one index page per requested range, and the file is readable below `file_end`.
     pub fn new(
         wants: &[Want],
-        index_entries: &[IndexEntries<'_>],
+        entries: &[IndexEntries<'_>],
         limits: Limits,
         file_end: u64,
     ) -> Self {
         let Limits { bytes_max, keeps_together, mut barrier } = limits;
         let mut plan = Self { bytes_by_want: vec![0; wants.len()], ..Self::default() };
         let mut queue = BinaryHeap::with_capacity(wants.len());
-        for (at, (want, index_entries)) in wants.iter().zip(index_entries).enumerate() {
-            let first = index_entries
-                .last_reached(|index_entry| index_entry.offset <= want.offsets.start.0);
-            let next = first.and_then(|index_entry| {
-                Some(Next {
-                    position: index_entries.get(index_entry)?.position,
-                    want: at,
-                    index_entry,
-                })
+        for (at, (want, entries)) in wants.iter().zip(entries).enumerate() {
+            let first = entries.last_reached(|entry| entry.offset <= want.offsets.start.0);
+            let next = first.and_then(|entry| {
+                Some(Next { position: entries.get(entry)?.position, want: at, entry })
             });
             // If a requested range has no index entry, mark the range as planned but empty. The range then shows up in
             // the result without batches, whereas a range that is left at `None` is omitted.
@@ -149,33 +144,32 @@ impl Plan {
                 continue;
             }
             let want = &wants[next.want];
-            let Some(index_entry) = index_entries[next.want].get(next.index_entry) else {
+            let Some(entry) = entries[next.want].get(next.entry) else {
                 continue;
             };
-            let following = index_entries[next.want].get(next.index_entry + 1);
+            let following = entries[next.want].get(next.entry + 1);
             let end_offset = following.map_or(want.offsets.end, |following| {
                 want.offsets.end.min(Offset(following.offset))
             });
 
-            let start = u64::from(index_entry.position);
-            let end = index_entry.end();
+            let start = u64::from(entry.position);
+            let end = entry.end();
             // The batch filter checks that the run ends with an entry of this partition. If the index entry extends
             // beyond the readable part of the file, the run is cut short, and its last partition is unknown.
             let last = (end <= file_end).then_some(want.partition);
 
-            let offsets = want.offsets.start.max(Offset(index_entry.offset))..end_offset;
+            let offsets = want.offsets.start.max(Offset(entry.offset))..end_offset;
             // Estimate the wanted bytes for this index entry. If it covers a single offset, its length is exact.
             // Otherwise use the partition's average size per offset.
-            let bytes =
-                if index_entry.offset < offsets.start.0 && offsets.start < want.compacted_end {
-                    // The read starts in the middle of this index entry, and compaction may have removed the batches
-                    // that remain in it. Count the index entry as empty, so that the next index entry is planned too.
-                    0
-                } else if end_offset.0.saturating_sub(index_entry.offset) == 1 {
-                    index_entry.length.into()
-                } else {
-                    want.bytes_of(&offsets).min(end.saturating_sub(start))
-                };
+            let bytes = if entry.offset < offsets.start.0 && offsets.start < want.compacted_end {
+                // The read starts in the middle of this index entry, and compaction may have removed the batches
+                // that remain in it. Count the index entry as empty, so that the next index entry is planned too.
+                0
+            } else if end_offset.0.saturating_sub(entry.offset) == 1 {
+                entry.length.into()
+            } else {
+                want.bytes_of(&offsets).min(end.saturating_sub(start))
+            };
 
             // An index entry that does not fit is left for the next read, so that no block is read needlessly.
             if plan.wanted_bytes > 0 && plan.wanted_bytes + bytes > bytes_max.into()
@@ -195,18 +189,15 @@ impl Plan {
             *planned_bytes += bytes;
             plan.wanted_bytes += bytes;
             plan.ends[next.want] = Some(end_offset);
-            file_bytes += plan.add(Run {
-                bytes: start..end.min(file_end),
-                first_lsn: Lsn(index_entry.lsn),
-                last,
-            });
+            file_bytes +=
+                plan.add(Run { bytes: start..end.min(file_end), first_lsn: Lsn(entry.lsn), last });
 
             if let Some(following) = following
                 && end_offset < want.offsets.end
-                && following.position > index_entry.position
+                && following.position > entry.position
             {
                 let position = following.position;
-                queue.push(Reverse(Next { position, index_entry: next.index_entry + 1, ..next }));
+                queue.push(Reverse(Next { position, entry: next.entry + 1, ..next }));
             }
         }
         Self { stop: Stop::Exhausted { barrier }, ..plan }

@@ -27,8 +27,8 @@ pub fn decide_replica(
     has_unreadable_tail: bool,
 ) -> RecoveryDecision {
     let mut scan = Scan::new(headers, limits, found);
-    for Found { segment, write_group } in found {
-        scan.on_write_group(*segment, write_group);
+    for Found { segment, write_group: group } in found {
+        scan.on_write_group(*segment, group);
     }
     scan.finish(found, has_unreadable_tail)
 }
@@ -73,21 +73,21 @@ impl<'a> Scan<'a> {
     }
 
     /// Skips, truncates or accepts the next write group.
-    fn on_write_group(&mut self, segment: usize, write_group: &ScannedWriteGroup) {
+    fn on_write_group(&mut self, segment: usize, group: &ScannedWriteGroup) {
         let limit = self.limits[segment];
-        let is_at_limit = write_group.first_lsn == limit;
+        let is_at_limit = group.first_lsn == limit;
         let number = if self.expected_segment == segment { self.expected_number } else { 0 };
         self.expected_segment = segment;
-        self.expected_number = number.max(write_group.number) + 1;
+        self.expected_number = number.max(group.number) + 1;
         // Skip a truncated write group. A write group that starts exactly at the limit is kept if it has an intact
         // checkpoint, because the checkpoint describes only entries below the limit.
-        if write_group.first_lsn > limit || is_at_limit && !has_valid_checkpoint(write_group) {
+        if group.first_lsn > limit || is_at_limit && !has_valid_checkpoint(group) {
             return;
         }
 
         // Nothing is accepted after the first missing range. Later write groups only show up to which LSN this replica
         // may have acknowledged entries.
-        let end_lsn = write_group.end_lsn.min(limit);
+        let end_lsn = group.end_lsn.min(limit);
         if let Some(end_of_unreadable) = &mut self.end_of_unreadable {
             *end_of_unreadable = end_lsn.max(*end_of_unreadable);
             self.decision.commits_truncated += 1;
@@ -95,53 +95,52 @@ impl<'a> Scan<'a> {
         }
 
         // A damaged write group of local entries leaves no hole in the LSNs, so the log continues after it.
-        let is_local = end_lsn == write_group.first_lsn;
-        if is_local && !write_group.is_whole() {
+        let is_local = end_lsn == group.first_lsn;
+        if is_local && !group.is_whole() {
             if end_lsn < self.flushed_ends[segment] {
-                self.decision.entries_corrupt += write_group.lost + write_group.damaged;
+                self.decision.entries_corrupt += group.lost + group.damaged;
                 self.decision.damaged_segments.push(segment);
             }
             return;
         }
-        if write_group.first_lsn < self.next {
+        if group.first_lsn < self.next {
             // Skip this stale write group, whose LSNs have already been seen.
             return;
         }
-        if self.truncate_if_behind_missing_range(segment, write_group, end_lsn) {
+        if self.truncate_if_behind_missing_range(segment, group, end_lsn) {
             return;
         }
 
         let mut kept_end = end_lsn;
-        if !write_group.is_whole() {
-            kept_end = self.truncate_at_damage(segment, write_group, end_lsn);
-        } else if write_group.number > number && write_group.first_lsn < self.flushed_ends[segment]
-        {
+        if !group.is_whole() {
+            kept_end = self.truncate_at_damage(segment, group, end_lsn);
+        } else if group.number > number && group.first_lsn < self.flushed_ends[segment] {
             // A write group with only local entries is missing.
             self.decision.entries_corrupt += 1;
             self.decision.damaged_segments.push(segment);
         }
         // None of the write group's entries survived the damage.
-        if kept_end == write_group.first_lsn && !is_local {
+        if kept_end == group.first_lsn && !is_local {
             return;
         }
-        self.accept(segment, write_group, kept_end);
+        self.accept(segment, group, kept_end);
     }
 
     /// If the write group does not continue the accepted entries, truncates it and returns true.
     fn truncate_if_behind_missing_range(
         &mut self,
         segment: usize,
-        write_group: &ScannedWriteGroup,
+        group: &ScannedWriteGroup,
         end_lsn: Lsn,
     ) -> bool {
         // A write group does not continue the log if LSNs are missing before it, or if its epoch decreases (0 means
         // that no entry was readable). Nor can the log start above LSN 0 without a checkpoint.
-        let epoch_decreases = write_group.epoch_first != 0 && write_group.epoch_first < self.epoch;
+        let epoch_decreases = group.epoch_first != 0 && group.epoch_first < self.epoch;
         let lacks_checkpoint = self.decision.accepted.is_empty()
-            && !has_valid_checkpoint(write_group)
-            && write_group.first_lsn > Lsn(0);
+            && !has_valid_checkpoint(group)
+            && group.first_lsn > Lsn(0);
         let is_behind_missing_range =
-            write_group.first_lsn > self.next || epoch_decreases || lacks_checkpoint;
+            group.first_lsn > self.next || epoch_decreases || lacks_checkpoint;
         if !is_behind_missing_range {
             return false;
         }
@@ -152,7 +151,7 @@ impl<'a> Scan<'a> {
         } else if !epoch_decreases {
             let before = self.decision.accepted.last().map(|accepted| accepted.segment);
             // The entries are missing in the middle of a segment, or at the end of the previous segment.
-            let is_first = write_group.position == WRITE_GROUPS_START;
+            let is_first = group.position == WRITE_GROUPS_START;
             self.missing_range_segment = before.filter(|before| *before == segment || is_first);
         }
         self.end_of_unreadable = Some(end_lsn);
@@ -164,12 +163,12 @@ impl<'a> Scan<'a> {
     fn truncate_at_damage(
         &mut self,
         segment: usize,
-        write_group: &ScannedWriteGroup,
+        group: &ScannedWriteGroup,
         end_lsn: Lsn,
     ) -> Lsn {
         let was_durable = end_lsn <= self.decision.durable_end;
         // Unless a header proves that the write group was durable, treat it as torn, and drop even its intact entries.
-        let whole_end = if was_durable { write_group.whole_end } else { write_group.first_lsn };
+        let whole_end = if was_durable { group.whole_end } else { group.first_lsn };
         let kept_end = whole_end.min(self.limits[segment]);
         if kept_end < end_lsn {
             self.end_of_unreadable = Some(end_lsn);
@@ -180,23 +179,20 @@ impl<'a> Scan<'a> {
     }
 
     /// Accepts the write group's entries below `kept_end`.
-    fn accept(&mut self, segment: usize, write_group: &ScannedWriteGroup, kept_end: Lsn) {
-        if has_valid_checkpoint(write_group) {
+    fn accept(&mut self, segment: usize, group: &ScannedWriteGroup, kept_end: Lsn) {
+        if has_valid_checkpoint(group) {
             self.decision.checkpoint = Some(segment);
         }
         self.decision.accepted.push(Accepted {
             segment,
-            position: write_group.position,
-            end_position: write_group.end_position,
-            first_lsn: write_group.first_lsn,
+            position: group.position,
+            end_position: group.end_position,
+            first_lsn: group.first_lsn,
             end_lsn: kept_end,
         });
         // If the write group is cut short, the entries of its last epoch may all have been truncated.
-        let epoch_kept = if kept_end < write_group.end_lsn {
-            write_group.epoch_first
-        } else {
-            write_group.epoch_last
-        };
+        let epoch_kept =
+            if kept_end < group.end_lsn { group.epoch_first } else { group.epoch_last };
         self.epoch = epoch_kept.max(self.epoch);
         self.next = kept_end;
     }
@@ -240,8 +236,8 @@ impl<'a> Scan<'a> {
     }
 }
 
-fn has_valid_checkpoint(write_group: &ScannedWriteGroup) -> bool {
-    write_group.has_checkpoint && write_group.is_whole()
+fn has_valid_checkpoint(group: &ScannedWriteGroup) -> bool {
+    group.has_checkpoint && group.is_whole()
 }
 
 /// Returns the range of durable LSNs that this segment should hold, or `None` if its first write group is lost.

@@ -53,14 +53,9 @@ enum MissingRangeState {
 impl Damage {
     /// Called when recovery has finished. `scrub_position` is how far the scrub pass had progressed, according to the
     /// manifest.
-    pub fn on_recovered(
-        &mut self,
-        missing_range: Option<MissingRange>,
-        scrub_position: Option<Lsn>,
-    ) {
+    pub fn on_recovered(&mut self, missing: Option<MissingRange>, scrub_position: Option<Lsn>) {
         self.scrub.resume_at(scrub_position);
-        self.missing_range =
-            missing_range.map_or(MissingRangeState::None, MissingRangeState::Missing);
+        self.missing_range = missing.map_or(MissingRangeState::None, MissingRangeState::Missing);
     }
 
     /// Whether the log is missing entries that a repair may restore, or has already restored for the next recovery.
@@ -211,13 +206,13 @@ impl Damage {
 
         let corrupt = self.next_repairable().and_then(|lsn| self.segment_with(segments, tail, lsn));
         let target = corrupt.or_else(|| match self.missing_range {
-            MissingRangeState::Missing(missing_range) if is_dormant => {
-                let sealed = segments.find_sealed(missing_range.sequence)?;
+            MissingRangeState::Missing(missing) if is_dormant => {
+                let sealed = segments.find_sealed(missing.sequence)?;
                 let end_position = sealed.file_bytes;
                 Some(Target {
                     end_position,
                     is_missing_range: true,
-                    ..target_of(sealed, missing_range.first, missing_range.end)
+                    ..target_of(sealed, missing.first, missing.end)
                 })
             }
             _ => None,

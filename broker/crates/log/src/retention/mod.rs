@@ -240,11 +240,11 @@ impl Retainer {
                 time: part.time_max,
                 timestamp_max: part.timestamp_max,
             }];
-            let index_entries = index
+            let entries = index
                 .find(partition.id.0)
                 .map_or(&whole[..], |indexed| index.index_entries_of(indexed));
             let end = PartEnd { offset: part.next, lsn: sealed.end_lsn };
-            if !self.expire_index_entries(partition, index_entries, end, cutoff, time) {
+            if !self.expire_index_entries(partition, entries, end, cutoff, time) {
                 return None;
             }
         }
@@ -266,29 +266,24 @@ impl Retainer {
     fn expire_index_entries(
         &mut self,
         partition: &mut Partition,
-        index_entries: &[IndexEntry],
+        entries: &[IndexEntry],
         end: PartEnd,
         cutoff: i64,
         LaneTime { now, steps }: LaneTime<'_>,
     ) -> bool {
         // Start at the index entry that contains the log start offset.
         let start = self.start_of(partition).0;
-        let first = index_entries
-            .partition_point(|index_entry| index_entry.offset <= start)
-            .saturating_sub(1);
+        let first = entries.partition_point(|entry| entry.offset <= start).saturating_sub(1);
         let time_of = |at: usize| {
-            let next = index_entries.get(at + 1).map_or(end.lsn, |next| Lsn(next.lsn));
-            corrected_time_max(steps, Lsn(index_entries[at].lsn)..next, index_entries[at].time, now)
+            let next = entries.get(at + 1).map_or(end.lsn, |next| Lsn(next.lsn));
+            corrected_time_max(steps, Lsn(entries[at].lsn)..next, entries[at].time, now)
         };
 
         // The log start offset moves to the first index entry that has not expired. Cache that index entry's time, so
         // that the next ticks can skip this search.
-        let oldest = (first..index_entries.len()).find(|at| time_of(*at) >= cutoff);
-        if oldest.unwrap_or(index_entries.len()) > first {
-            self.request(
-                partition,
-                Offset(oldest.map_or(end.offset, |at| index_entries[at].offset)),
-            );
+        let oldest = (first..entries.len()).find(|at| time_of(*at) >= cutoff);
+        if oldest.unwrap_or(entries.len()) > first {
+            self.request(partition, Offset(oldest.map_or(end.offset, |at| entries[at].offset)));
         }
         partition.expiry.oldest_time = oldest.map(time_of);
         oldest.is_none()

@@ -74,8 +74,8 @@ impl Appender<'_> {
     ) -> Result<Appended, AppendError> {
         let appended = self.append_entry(io, EntrySpec::of_shard(entry))?;
 
-        if let Some(write_group) = self.writer.open_mut() {
-            write_group.set_linger(entry.awaited, io.now.monotonic + self.common.config.linger);
+        if let Some(group) = self.writer.open_mut() {
+            group.set_linger(entry.awaited, io.now.monotonic + self.common.config.linger);
         }
         if let Some(producer) = &entry.producer {
             let Appended { lsn, base_offset, epoch, append_time, .. } = appended;
@@ -136,23 +136,22 @@ impl Appender<'_> {
             bytes_expected += self.segment_sizes().state_segment_bytes();
         }
         self.make_room(io, bytes, bytes_expected, access)?;
-        let Some(write_group) = self.writer.open_mut() else { return Err(AppendError::Busy) };
-        if write_group.make_room(io.memory, bytes) {
+        let Some(group) = self.writer.open_mut() else { return Err(AppendError::Busy) };
+        if group.make_room(io.memory, bytes) {
             self.common.counters.commits_regrown += 1;
         }
 
         // Copying verifies the body, and is the last step that can reject it. A rejected entry uses no LSN and no
         // offset.
-        let mut body_crc = write_group
-            .copy_body(io.memory, body, entry.crc_checked)
-            .ok_or(AppendError::CorruptBody)?;
+        let mut body_crc =
+            group.copy_body(io.memory, body, entry.crc_checked).ok_or(AppendError::CorruptBody)?;
 
         // Local entries reuse the previous entry's time, because a follower's clock must not affect the lane's time.
         if kind != EntryKind::Padding && partition != LOCAL_PARTITION {
             self.tail.advance_time(io.now);
         }
         if let Body::Stamped(_) = body {
-            body_crc = write_group.stamp_body(io.memory, body_len, self.tail.append_time);
+            body_crc = group.stamp_body(io.memory, body_len, self.tail.append_time);
         }
 
         let base_offset = at.map_or(Offset(0), |at| self.partitions.list[at as usize].next_offset);
@@ -169,7 +168,7 @@ impl Appender<'_> {
             lane: self.common.config.lane,
         };
 
-        let start = write_group.push(io.memory, &header);
+        let start = group.push(io.memory, &header);
         self.tail.next_lsn = header.next_lsn();
         self.common.counters.entries_appended += 1;
         let needs_attestation = kind != EntryKind::Padding;
@@ -190,18 +189,17 @@ impl Appender<'_> {
         at: Option<u32>,
         start: usize,
     ) {
-        let (Some(write_group), Some(active)) =
-            (self.writer.open_mut(), self.segments.active_mut())
+        let (Some(group), Some(active)) = (self.writer.open_mut(), self.segments.active_mut())
         else {
             unreachable!("an entry is in a write group, and that in a segment");
         };
         invariant!(
-            header.next_lsn() == write_group.end_lsn(),
+            header.next_lsn() == group.end_lsn(),
             "the entry is the last of its write group"
         );
 
         active.note(header);
-        let body = write_group.body(memory, header, start);
+        let body = group.body(memory, header, start);
         self.tail.transactions.on_entry(header, body);
         let Some(at) = at else {
             self.producers.on_entry(header, body);
@@ -213,13 +211,13 @@ impl Appender<'_> {
 
         let partition = &mut self.partitions.list[at as usize];
         let bytes = header.entry_bytes();
-        active.index(at, partition, Indexed::of(header, body, write_group.position + start as u64));
+        active.index(at, partition, Indexed::of(header, body, group.position + start as u64));
         let next = header.next_offset();
         partition.next_offset = next;
         partition.cached.push_back(CachedEntry {
             base: header.base_offset,
             next,
-            write_group: write_group.number,
+            write_group: group.number,
             start: start as u32,
             len: bytes as u32,
             time: header.append_time,
@@ -227,7 +225,7 @@ impl Appender<'_> {
         });
         self.partitions.add_bytes(at, bytes as u64);
         let is_state = self.partitions.list[at as usize].holds_state;
-        write_group.partition_ends.push(PartitionEnd { at, next, is_state });
+        group.partition_ends.push(PartitionEnd { at, next, is_state });
 
         if self.common.config.replicated {
             // A marker makes a whole transaction readable, so it must wake every waiting fetch, however small the

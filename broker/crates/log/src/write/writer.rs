@@ -56,7 +56,7 @@ impl Writer {
 
     /// The open write group, if it has entries.
     pub fn begun(&self) -> Option<&OpenWriteGroup> {
-        self.open.as_ref().filter(|write_group| write_group.entry_count > 0)
+        self.open.as_ref().filter(|group| group.entry_count > 0)
     }
 
     pub fn open_mut(&mut self) -> Option<&mut OpenWriteGroup> {
@@ -93,8 +93,8 @@ impl Writer {
     pub fn deadline(&self) -> Monotonic {
         let or_never = |time: Option<Monotonic>| time.unwrap_or(Monotonic::NEVER);
         let padding = or_never(self.padding_due);
-        let Some(write_group) = &self.open else { return padding };
-        padding.min(or_never(write_group.linger_until)).min(or_never(write_group.held_until))
+        let Some(group) = &self.open else { return padding };
+        padding.min(or_never(group.linger_until)).min(or_never(group.held_until))
     }
 
     /// End of the entries that may be sent to followers.
@@ -106,9 +106,7 @@ impl Writer {
     pub fn has_room(&self, config: &LogConfig) -> bool {
         // A write group must not overlap a zero-fill write that is in flight, because the disk might reorder the two
         // and overwrite the entries with zeros.
-        let end = self
-            .begun()
-            .map_or(0, |write_group| write_group.position + write_group.disk_bytes() as u64);
+        let end = self.begun().map_or(0, |group| group.position + group.disk_bytes() as u64);
         self.pipeline.len() < config.write_groups_in_flight_max
             && self.zero_fill.allows_write_until(end)
     }
@@ -122,14 +120,14 @@ impl Writer {
     /// immediately, unless its entries may linger. While other groups are in flight, the open group is due only once it
     /// has accumulated enough bytes.
     pub fn is_write_due(&self, config: &LogConfig) -> bool {
-        self.begun().is_some_and(|write_group| {
+        self.begun().is_some_and(|group| {
             // The shard holds back a small write group while other requests are queued at the disk.
-            if write_group.held_until.is_some() && write_group.len < config.gather_bytes {
+            if group.held_until.is_some() && group.len < config.gather_bytes {
                 return false;
             }
-            let lingers = write_group.linger_until.is_some();
+            let lingers = group.linger_until.is_some();
             let linger_bytes = if lingers { config.linger_bytes } else { 0 };
-            let gathers = write_group.len < self.gather_bytes(config).max(linger_bytes);
+            let gathers = group.len < self.gather_bytes(config).max(linger_bytes);
             // A write group that is large enough is due. A smaller one is due only if it is not lingering, and no other
             // write group is in flight.
             (!gathers || !lingers && self.pipeline.is_empty()) && self.has_room(config)
@@ -147,7 +145,7 @@ impl Writer {
     #[inline]
     pub fn is_small_write_group_due(&self, config: &LogConfig) -> bool {
         self.pipeline.is_empty()
-            && self.begun().is_some_and(|write_group| write_group.len < config.gather_bytes)
+            && self.begun().is_some_and(|group| group.len < config.gather_bytes)
             && self.is_write_due(config)
     }
 
@@ -157,29 +155,29 @@ impl Writer {
     }
 
     pub fn extend_offer(&mut self) {
-        if let Some(write_group) = &mut self.open {
-            write_group.extend_offer();
+        if let Some(group) = &mut self.open {
+            group.extend_offer();
         }
     }
 
     pub fn hold_write_group(&mut self, until: Option<Monotonic>) {
-        if let Some(write_group) = &mut self.open {
-            write_group.held_until = until;
+        if let Some(group) = &mut self.open {
+            group.held_until = until;
         }
     }
 
     /// Stops the open write group from lingering.
     pub fn flush_now(&mut self) {
-        if let Some(write_group) = &mut self.open {
-            write_group.linger_until = None;
+        if let Some(group) = &mut self.open {
+            group.linger_until = None;
         }
     }
 
     /// Clears the open write group's linger and hold deadlines once they have passed.
     pub fn advance_linger(&mut self, now: Monotonic) {
-        if let Some(write_group) = &mut self.open {
-            write_group.linger_until.take_if(|until| *until <= now);
-            write_group.held_until.take_if(|until| *until <= now);
+        if let Some(group) = &mut self.open {
+            group.linger_until.take_if(|until| *until <= now);
+            group.held_until.take_if(|until| *until <= now);
         }
     }
 
@@ -189,9 +187,9 @@ impl Writer {
             let number = self.cache.next_number();
             let ends = self.cache.spare_list();
             let expected = self.forecast.slot_bytes();
-            let write_group =
+            let group =
                 OpenWriteGroup::open(io.memory, number, position, first_lsn, expected, ends);
-            self.open = Some(write_group);
+            self.open = Some(group);
         }
     }
 
@@ -204,42 +202,39 @@ impl Writer {
         segments: &mut Segments,
     ) {
         assert!(self.has_room(&common.config));
-        let Some(write_group) = self.open.take() else { return };
+        let Some(group) = self.open.take() else { return };
         let Some(active) = segments.active_mut() else {
             unreachable!("a write group is in a segment")
         };
-        assert_eq!(write_group.position, active.position);
-        invariant!(write_group.number == self.cache.next_number());
-        invariant!(
-            tail.durable_end <= write_group.first_lsn,
-            "no entry is durable before its write"
-        );
-        invariant!(write_group.end_lsn() == tail.next_lsn, "the open write group ends the log");
+        assert_eq!(group.position, active.position);
+        invariant!(group.number == self.cache.next_number());
+        invariant!(tail.durable_end <= group.first_lsn, "no entry is durable before its write");
+        invariant!(group.end_lsn() == tail.next_lsn, "the open write group ends the log");
 
         // The header records the durable end, which lets recovery distinguish corruption from a torn tail.
-        write_group.finish(io.memory, active.nonce, active.write_groups, tail.durable_end);
+        group.finish(io.memory, active.nonce, active.write_groups, tail.durable_end);
 
-        let disk_bytes = write_group.disk_bytes();
+        let disk_bytes = group.disk_bytes();
         let file = active.file;
-        let position = write_group.position;
-        let slot = write_group.slot;
+        let position = group.position;
+        let slot = group.slot;
         active.position += disk_bytes as u64;
         invariant!(active.position <= active.file_bytes, "a write group stays inside its segment");
         active.write_groups += 1;
         common.counters.commits += 1;
-        common.counters.bytes_data += write_group.len as u64;
-        common.counters.bytes_padding += (disk_bytes - write_group.len) as u64;
-        self.forecast.observe(write_group.len);
+        common.counters.bytes_data += group.len as u64;
+        common.counters.bytes_padding += (disk_bytes - group.len) as u64;
+        self.forecast.observe(group.len);
 
         let now = io.now.monotonic;
-        self.pipeline.on_write_submitted(write_group.number, file, tail.next_lsn, now);
+        self.pipeline.on_write_submitted(group.number, file, tail.next_lsn, now);
         self.cache.push(CachedWriteGroup {
             slot,
-            capacity: write_group.capacity,
-            len: write_group.len as u32,
-            first_lsn: write_group.first_lsn,
+            capacity: group.capacity,
+            len: group.len as u32,
+            first_lsn: group.first_lsn,
             end_lsn: tail.next_lsn,
-            partition_ends: write_group.partition_ends,
+            partition_ends: group.partition_ends,
             end_position: active.position,
             sequence: active.sequence,
             written_at: now,
@@ -249,7 +244,7 @@ impl Writer {
         // The disk request takes one reference to the slot, and the cache keeps the other.
         io.memory.retain(slot);
         let request = DiskRequest::Write { file, position, slot, len: disk_bytes as u32 };
-        common.request(io, Purpose::WriteGroupWrite(write_group.number), request);
+        common.request(io, Purpose::WriteGroupWrite(group.number), request);
     }
 
     /// Zero-fills the file ahead of small write groups, using the idle time between two write groups.
@@ -259,7 +254,7 @@ impl Writer {
             && !segments.needs_roll()
             && self.forecast.average() <= common.config.fill_write_group_bytes_max
         {
-            let open_bytes = self.begun().map_or(0, |write_group| write_group.len);
+            let open_bytes = self.begun().map_or(0, |group| group.len);
             self.zero_fill.advance(common, io, active, open_bytes);
         }
     }
@@ -273,8 +268,8 @@ impl Writer {
         self.zero_fill.on_activated(written_bytes);
     }
 
-    pub fn on_write_done(&mut self, write_group: u64, now: Monotonic) {
-        self.pipeline.on_write_done(write_group, now);
+    pub fn on_write_done(&mut self, group: u64, now: Monotonic) {
+        self.pipeline.on_write_done(group, now);
     }
 
     pub fn on_flush_done(&mut self, flush: u64) {
@@ -307,21 +302,21 @@ impl Writer {
             let reaches_further = durable.end_lsn > tail.durable_end;
             tail.durable_end = tail.durable_end.max(durable.end_lsn);
 
-            let Some(write_group) = self.cache.get_mut(durable.number) else {
+            let Some(group) = self.cache.get_mut(durable.number) else {
                 unreachable!("a write group stays cached until it is durable");
             };
-            invariant!(!write_group.durable);
-            write_group.durable = true;
+            invariant!(!group.durable);
+            group.durable = true;
             if let Some(active) = segments.active_mut()
-                && active.sequence == write_group.sequence
+                && active.sequence == group.sequence
             {
-                invariant!(write_group.end_position <= active.position);
-                active.durable_position = active.durable_position.max(write_group.end_position);
+                invariant!(group.end_position <= active.position);
+                active.durable_position = active.durable_position.max(group.end_position);
             }
 
             // With a single replica, this disk is the whole quorum.
             if !common.config.replicated {
-                for end in &write_group.partition_ends {
+                for end in &group.partition_ends {
                     let partition = &mut partitions.list[end.at as usize];
                     partition.high_watermark = partition.high_watermark.max(end.next);
                 }
@@ -355,8 +350,8 @@ impl Writer {
         partitions: &mut Partitions,
         is_due: impl Fn(usize, &CachedWriteGroup) -> bool,
     ) {
-        while let Some(write_group) = self.cache.evict_if(&is_due) {
-            for end in &write_group.partition_ends {
+        while let Some(group) = self.cache.evict_if(&is_due) {
+            for end in &group.partition_ends {
                 let cached = &mut partitions.list[end.at as usize].cached;
                 cached.pop_front();
                 // Shrink the list, because otherwise each partition would permanently keep the capacity that its
@@ -365,8 +360,8 @@ impl Writer {
                     cached.shrink_to(2 * cached.len());
                 }
             }
-            memory.release(write_group.slot);
-            self.cache.take_back(write_group.partition_ends);
+            memory.release(group.slot);
+            self.cache.take_back(group.partition_ends);
         }
     }
 
@@ -416,23 +411,23 @@ impl Writer {
 
     /// Drops the open write group if it is empty, because it belongs to a segment that is being sealed.
     pub fn drop_open(&mut self, memory: &mut dyn Memory) {
-        if let Some(write_group) = self.open.take() {
-            assert_eq!(write_group.entry_count, 0);
-            memory.release(write_group.slot);
-            self.cache.take_back(write_group.partition_ends);
+        if let Some(group) = self.open.take() {
+            assert_eq!(group.entry_count, 0);
+            memory.release(group.slot);
+            self.cache.take_back(group.partition_ends);
         }
     }
 
     /// Releases all memory.
     pub fn clear(&mut self, memory: &mut dyn Memory) {
-        if let Some(write_group) = self.open.take() {
-            memory.release(write_group.slot);
+        if let Some(group) = self.open.take() {
+            memory.release(group.slot);
         }
         self.cache.clear(memory);
     }
 
     /// Bytes of pool slots held by the open write group and the tail cache.
     pub fn memory_bytes(&self) -> usize {
-        self.cache.bytes() + self.open.as_ref().map_or(0, |write_group| write_group.capacity)
+        self.cache.bytes() + self.open.as_ref().map_or(0, |group| group.capacity)
     }
 }

@@ -82,7 +82,7 @@ impl StateMachine for Coordinator {
 pub(crate) struct Coordinators {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
-    coordinator_partitions: BTreeMap<PartitionId, CoordinatorPartition>,
+    by_id: BTreeMap<PartitionId, CoordinatorPartition>,
     /// Whether any coordinator partition is loading, has pending records or replies, or has changed in this step.
     is_busy: bool,
     tick_at: Monotonic,
@@ -145,12 +145,9 @@ impl Coordinators {
 
     /// Keeps the coordinator partitions in this lane from appending before this time.
     pub fn hold_journals(&mut self, lane: LaneIndex, until: Monotonic) {
-        for coordinator_partition in self
-            .coordinator_partitions
-            .values_mut()
-            .filter(|coordinator_partition| coordinator_partition.host.leadership().lane == lane)
+        for hosted in self.by_id.values_mut().filter(|hosted| hosted.host.leadership().lane == lane)
         {
-            coordinator_partition.held_until = until;
+            hosted.held_until = until;
         }
     }
 
@@ -161,16 +158,12 @@ impl Coordinators {
 
     pub fn each_counter(&self, cx: &Cx<'_>, mut visit: impl FnMut(&str, u64)) {
         let sum = |count: fn(&Coordinator) -> usize| {
-            self.coordinator_partitions
-                .values()
-                .map(|coordinator_partition| count(coordinator_partition.host.machine()) as u64)
-                .sum()
+            self.by_id.values().map(|hosted| count(hosted.host.machine()) as u64).sum()
         };
         visit("transactional_ids", sum(Coordinator::id_count));
         visit("transactions_unfinished", sum(Coordinator::unfinished_count));
-        let began = self.coordinator_partitions.values().filter_map(|coordinator_partition| {
-            coordinator_partition.host.machine().oldest_began_at()
-        });
+        let began =
+            self.by_id.values().filter_map(|hosted| hosted.host.machine().oldest_began_at());
         let age_ms = began.min().map_or(0, |oldest| cx.now.wall.0.saturating_sub(oldest.0));
         visit("transactions_oldest_us", u64::try_from(age_ms.saturating_mul(1_000)).unwrap_or(0));
         visit("transactions_committed", self.counts.committed);
@@ -188,19 +181,17 @@ impl Coordinators {
         read: Read,
         pieces: Vec<Piece>,
     ) {
-        if let Some(coordinator_partition) = self.coordinator_partitions.get_mut(&partition) {
-            coordinator_partition.host.on_read(cx, lane, id, read, &pieces);
+        if let Some(hosted) = self.by_id.get_mut(&partition) {
+            hosted.host.on_read(cx, lane, id, read, &pieces);
         }
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
     /// Returns a lane in which a loading coordinator partition has hit a corrupt entry since the last call.
     pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
-        self.coordinator_partitions.values_mut().find_map(
-            |CoordinatorPartition { host, .. }| {
-                host.take_damage(now).then(|| host.leadership().lane)
-            },
-        )
+        self.by_id.values_mut().find_map(|CoordinatorPartition { host, .. }| {
+            host.take_damage(now).then(|| host.leadership().lane)
+        })
     }
 }
 
@@ -241,7 +232,7 @@ impl CoordinatorsHandler<'_> {
         request: &TransactionList,
     ) {
         let result = self.load(cx, request.home).map(|partition| {
-            let coordinator = self.coordinators.coordinator_partitions[&partition].host.machine();
+            let coordinator = self.coordinators.by_id[&partition].host.machine();
             TransactionReply::List(coordinator.list(Rights::new(subject, cx.view.state()), request))
                 .into()
         });
@@ -265,23 +256,19 @@ impl CoordinatorsHandler<'_> {
     fn load(&mut self, cx: &mut Cx<'_>, number: u32) -> Result<PartitionId, Refusal> {
         let partition = self.coordinators.coordinator_partition(number).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
-        let coordinator_partition =
-            self.coordinators.coordinator_partitions.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let hosted = self.coordinators.by_id.get_mut(&partition).ok_or(NOT_LEADER)?;
         // Replay a short state immediately, so that the first request does not have to be retried.
-        coordinator_partition.continue_load(cx, self.lanes);
-        coordinator_partition.seen_end = None;
+        hosted.continue_load(cx, self.lanes);
+        hosted.seen_end = None;
         self.coordinators.is_busy = true;
-        if coordinator_partition.host.is_replayed() { Ok(partition) } else { Err(LOADING) }
+        if hosted.host.is_replayed() { Ok(partition) } else { Err(LOADING) }
     }
 
     /// Like [`Self::load`], but for a request that adds to the journal.
     fn admit(&mut self, cx: &mut Cx<'_>, number: u32) -> Result<PartitionId, Refusal> {
         let partition = self.load(cx, number)?;
-        let serving = self
-            .coordinators
-            .coordinator_partitions
-            .get_mut(&partition)
-            .and_then(|coordinator_partition| coordinator_partition.host.serving());
+        let serving =
+            self.coordinators.by_id.get_mut(&partition).and_then(|hosted| hosted.host.serving());
         let Serving { journal, appender, .. } = serving.ok_or(LOADING)?;
         appender
             .refusal(journal)
@@ -295,8 +282,8 @@ impl CoordinatorsHandler<'_> {
         let result = self.change(cx, partition, |coordinator, context| {
             coordinator.handle(context, &parked.request, parked.charge.account())
         });
-        let coordinator_partition = self.coordinators.coordinator_partitions.get_mut(&partition);
-        let (Some(result), Some(coordinator_partition)) = (result, coordinator_partition) else {
+        let hosted = self.coordinators.by_id.get_mut(&partition);
+        let (Some(result), Some(hosted)) = (result, hosted) else {
             return self.connections.refuse(cx, caller, NOT_LEADER);
         };
 
@@ -304,7 +291,7 @@ impl CoordinatorsHandler<'_> {
         let result = match result {
             Ok(Answer::Later) if cx.now.monotonic < parked.until && has_room => {
                 parked.charge.set(PARKED_BYTES);
-                return coordinator_partition.parked.push_back(parked);
+                return hosted.parked.push_back(parked);
             }
             Ok(Answer::Later) => return self.connections.refuse(cx, caller, STILL_ENDING),
             Ok(Answer::Now(changed)) => {
@@ -319,7 +306,7 @@ impl CoordinatorsHandler<'_> {
         };
 
         let Serving { journal, replies, .. } =
-            coordinator_partition.host.serving().expect("it has just handled the request");
+            hosted.host.serving().expect("it has just handled the request");
         replies.hold(
             cx,
             journal.end(),
@@ -336,8 +323,8 @@ impl CoordinatorsHandler<'_> {
         partition: PartitionId,
         change: impl FnOnce(&mut Coordinator, &mut Context<'_>) -> R,
     ) -> Option<R> {
-        let Coordinators { coordinator_partitions, counts, .. } = &mut *self.coordinators;
-        let host = &mut coordinator_partitions.get_mut(&partition)?.host;
+        let Coordinators { by_id, counts, .. } = &mut *self.coordinators;
+        let host = &mut by_id.get_mut(&partition)?.host;
         let high_watermark = host.high_watermark(&self.lanes[host.leadership().lane]);
         let Serving { machine, journal, .. } = host.serving()?;
         let mut context = Context {
@@ -369,53 +356,39 @@ impl CoordinatorsHandler<'_> {
 
         for number in 0..self.coordinators.partitions.len() {
             let partition = self.coordinators.partitions[number];
-            let is_due = |coordinator_partition: &CoordinatorPartition| {
-                coordinator_partition.seen_end.is_none()
-                    || coordinator_partition.host.is_busy()
-                    || coordinator_partition.awaits_commit(self.lanes)
+            let is_due = |hosted: &CoordinatorPartition| {
+                hosted.seen_end.is_none()
+                    || hosted.host.is_busy()
+                    || hosted.awaits_commit(self.lanes)
             };
-            if is_tick
-                || self.coordinators.coordinator_partitions.get(&partition).is_some_and(is_due)
-            {
-                self.advance_coordinator_partition(cx, partition, is_tick, out);
+            if is_tick || self.coordinators.by_id.get(&partition).is_some_and(is_due) {
+                self.advance_partition(cx, partition, is_tick, out);
             }
         }
 
-        let Coordinators { coordinator_partitions, is_busy, tick_at, held_bytes, .. } =
-            &mut *self.coordinators;
-        *is_busy = coordinator_partitions.values().any(|coordinator_partition| {
-            coordinator_partition.host.is_busy() || coordinator_partition.awaits_commit(self.lanes)
-        });
-        if *is_busy
-            || coordinator_partitions
-                .values()
-                .any(|coordinator_partition| coordinator_partition.host.machine().is_active())
-        {
+        let Coordinators { by_id, is_busy, tick_at, held_bytes, .. } = &mut *self.coordinators;
+        *is_busy =
+            by_id.values().any(|hosted| hosted.host.is_busy() || hosted.awaits_commit(self.lanes));
+        if *is_busy || by_id.values().any(|hosted| hosted.host.machine().is_active()) {
             *tick_at = (*tick_at).min(now + TICK);
         }
-        *tick_at = coordinator_partitions
+        *tick_at = by_id
             .values()
-            .flat_map(|coordinator_partition| {
-                [
-                    coordinator_partition.host.next_deadline(now),
-                    Some(coordinator_partition.held_until).filter(|at| *at > now),
-                ]
+            .flat_map(|hosted| {
+                [hosted.host.next_deadline(now), Some(hosted.held_until).filter(|at| *at > now)]
             })
             .flatten()
             .fold(*tick_at, Monotonic::min);
 
-        let bytes = coordinator_partitions
+        let bytes = by_id
             .values()
-            .map(|coordinator_partition| {
-                coordinator_partition.host.machine().bytes()
-                    + coordinator_partition.parked.len() * PARKED_BYTES
-            })
+            .map(|hosted| hosted.host.machine().bytes() + hosted.parked.len() * PARKED_BYTES)
             .sum();
         cx.hold(bytes);
         cx.release(std::mem::replace(held_bytes, bytes));
     }
 
-    fn advance_coordinator_partition(
+    fn advance_partition(
         &mut self,
         cx: &mut Cx<'_>,
         partition: PartitionId,
@@ -425,25 +398,21 @@ impl CoordinatorsHandler<'_> {
         self.follow_leadership(cx, partition);
         let is_wall_trusted =
             self.coordinators.wall.is_trusted(cx.now) && cx.fitness.is_clock_confirmed;
-        let Some(coordinator_partition) =
-            self.coordinators.coordinator_partitions.get_mut(&partition)
-        else {
+        let Some(hosted) = self.coordinators.by_id.get_mut(&partition) else {
             return;
         };
-        coordinator_partition.continue_load(cx, self.lanes);
+        hosted.continue_load(cx, self.lanes);
 
         // Only a commit, a tick or a request (which clears `seen_end`) can unblock parked requests and messages.
-        let lane = coordinator_partition.host.leadership().lane;
-        let high_watermark = Some(coordinator_partition.host.high_watermark(&self.lanes[lane]));
-        if std::mem::replace(&mut coordinator_partition.seen_end, high_watermark) != high_watermark
-            || is_tick
-        {
+        let lane = hosted.host.leadership().lane;
+        let high_watermark = Some(hosted.host.high_watermark(&self.lanes[lane]));
+        if std::mem::replace(&mut hosted.seen_end, high_watermark) != high_watermark || is_tick {
             // Transaction timeouts and id expiry are postponed while the log refuses appends.
-            let is_writable = coordinator_partition
+            let is_writable = hosted
                 .host
                 .serving()
                 .is_some_and(|serving| serving.appender.refusal(serving.journal).is_none());
-            for parked in std::mem::take(&mut coordinator_partition.parked) {
+            for parked in std::mem::take(&mut hosted.parked) {
                 self.execute(cx, partition, parked);
             }
             self.change(cx, partition, |coordinator, context| {
@@ -454,23 +423,21 @@ impl CoordinatorsHandler<'_> {
             });
         }
 
-        let Some(coordinator_partition) =
-            self.coordinators.coordinator_partitions.get_mut(&partition)
-        else {
+        let Some(hosted) = self.coordinators.by_id.get_mut(&partition) else {
             return;
         };
-        if cx.now.monotonic < coordinator_partition.held_until {
-            coordinator_partition.host.send_replies(cx, self.connections, &self.lanes[lane]);
+        if cx.now.monotonic < hosted.held_until {
+            hosted.host.send_replies(cx, self.connections, &self.lanes[lane]);
         } else {
-            coordinator_partition.host.advance(cx, self.connections, &mut self.lanes[lane]);
+            hosted.host.advance(cx, self.connections, &mut self.lanes[lane]);
         }
     }
 
     /// Cancels the waiting requests of these callers. Their changes stay in the journal.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
-        for coordinator_partition in self.coordinators.coordinator_partitions.values_mut() {
-            coordinator_partition.host.cancel(cx, self.connections, callers);
-            coordinator_partition.parked.retain(|parked| {
+        for hosted in self.coordinators.by_id.values_mut() {
+            hosted.host.cancel(cx, self.connections, callers);
+            hosted.parked.retain(|parked| {
                 if callers.contains(parked.caller) {
                     self.connections.refuse(cx, parked.caller, CANCELED);
                 }
@@ -481,30 +448,24 @@ impl CoordinatorsHandler<'_> {
 
     /// Called at shutdown. Closes all coordinator partitions and fails their waiting requests.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
-        for coordinator_partition in
-            std::mem::take(&mut self.coordinators.coordinator_partitions).into_values()
-        {
-            coordinator_partition.close(cx, self.connections);
+        for hosted in std::mem::take(&mut self.coordinators.by_id).into_values() {
+            hosted.close(cx, self.connections);
         }
     }
 
     /// Drops the coordinator when its leadership has ended, and creates one for a new leadership.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
         let leadership = Leadership::of(partition, self.partitions, self.lanes);
-        let coordinator_partitions = &mut self.coordinators.coordinator_partitions;
-        if coordinator_partitions
-            .get(&partition)
-            .map(|coordinator_partition| coordinator_partition.host.leadership())
-            == leadership
-        {
+        let by_id = &mut self.coordinators.by_id;
+        if by_id.get(&partition).map(|hosted| hosted.host.leadership()) == leadership {
             return;
         }
-        if let Some(ended) = coordinator_partitions.remove(&partition) {
+        if let Some(ended) = by_id.remove(&partition) {
             ended.close(cx, self.connections);
         }
         if let Some(leadership) = leadership {
             let host = Host::new(partition, leadership, ReadOwner::Transactions(partition));
-            coordinator_partitions.insert(
+            by_id.insert(
                 partition,
                 CoordinatorPartition {
                     host,

@@ -39,7 +39,7 @@ pub(super) struct PartialInventory {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
     Partitions { lane: LaneIndex, position: usize },
-    Groups { coordinator_partition: u32 },
+    Groups { number: u32 },
     Queues { from: PartitionId },
     Complete,
 }
@@ -87,10 +87,9 @@ impl ShardState {
                 Stage::Partitions { lane, position } => {
                     self.collect_partitions(lane, position, room)
                 }
-                Stage::Groups { coordinator_partition } => {
+                Stage::Groups { number } => {
                     let count_max = room.div_ceil(ITEMS_PER_GROUP);
-                    ITEMS_PER_GROUP
-                        * self.collect_groups(cx, coordinator_partition, count_max, groups_max)
+                    ITEMS_PER_GROUP * self.collect_groups(cx, number, count_max, groups_max)
                 }
                 Stage::Queues { from } => self.collect_queues(cx, from, room),
                 Stage::Complete => return true,
@@ -104,7 +103,7 @@ impl ShardState {
     fn collect_partitions(&mut self, index: LaneIndex, position: usize, room: usize) -> usize {
         let partial = &mut self.inventory;
         if index >= self.lanes.next_index() {
-            partial.next = Stage::Groups { coordinator_partition: 0 };
+            partial.next = Stage::Groups { number: 0 };
             return 0;
         }
 
@@ -131,18 +130,17 @@ impl ShardState {
     fn collect_groups(
         &mut self,
         cx: &Cx<'_>,
-        coordinator_partition: u32,
+        number: u32,
         room: usize,
         groups_max: usize,
     ) -> usize {
         let after = std::mem::take(&mut self.inventory.last_group);
-        let report = self.groups.report(cx, coordinator_partition, &after, room);
+        let report = self.groups.report(cx, number, &after, room);
         let count = report.summaries.len();
         match report.summaries.last() {
             Some(last) if count == room => self.inventory.last_group.clone_from(&last.name),
-            _ if coordinator_partition + 1 < GROUP_HOMES => {
-                self.inventory.next =
-                    Stage::Groups { coordinator_partition: coordinator_partition + 1 }
+            _ if number + 1 < GROUP_HOMES => {
+                self.inventory.next = Stage::Groups { number: number + 1 }
             }
             _ => self.inventory.next = Stage::Queues { from: PartitionId(0) },
         }

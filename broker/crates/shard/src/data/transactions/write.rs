@@ -63,7 +63,7 @@ pub(super) struct WriteJob {
     /// The parts that are not yet in the log or in a journal. The lists are consumed from the back.
     rest: Write,
     /// The coordinator partition of the group whose offsets this write commits.
-    coordinator_partition: Option<PartitionId>,
+    group_partition: Option<PartitionId>,
     journals: Journals,
     stage: Stage,
     inspection: Inspection,
@@ -111,11 +111,11 @@ impl WriteJob {
 impl ParticipantHandler<'_> {
     /// Queues a write behind the earlier ones of its producer.
     pub fn on_write(&mut self, cx: &mut Cx<'_>, caller: Caller, sender: Subject, mut write: Write) {
-        let coordinator_partition = write
+        let group_partition = write
             .offsets
             .as_ref()
             .and_then(|staged| self.groups.coordinator_partition(group_home(&staged.group)));
-        let (lane, partition) = match self.admit_write(cx, &write, coordinator_partition) {
+        let (lane, partition) = match self.admit_write(cx, &write, group_partition) {
             Ok(place) => place,
             Err(refusal) => return self.connections.refuse(cx, caller, refusal),
         };
@@ -127,7 +127,7 @@ impl ParticipantHandler<'_> {
         let job = WriteJob {
             caller,
             rest: write,
-            coordinator_partition,
+            group_partition,
             journals: Journals::default(),
             stage: Stage::New,
             inspection: Inspection::Passed(0),
@@ -144,18 +144,18 @@ impl ParticipantHandler<'_> {
         &mut self,
         cx: &mut Cx<'_>,
         write: &Write,
-        coordinator_partition: Option<PartitionId>,
+        group_partition: Option<PartitionId>,
     ) -> Result<(LaneIndex, PartitionId), Refusal> {
-        if write.offsets.is_some() && coordinator_partition.is_none() {
+        if write.offsets.is_some() && group_partition.is_none() {
             return Err(NOT_LEADER);
         }
         if write.partitions().any(|partition| self.groups.is_coordinator_partition(partition)) {
             return Err(INTERNAL_TOPIC);
         }
 
-        let first = write.partitions().chain(coordinator_partition).next().ok_or(NOT_ONE_LANE)?;
+        let first = write.partitions().chain(group_partition).next().ok_or(NOT_ONE_LANE)?;
         let lane = self.partitions.get(first).ok_or_else(|| unknown_partition(cx, first))?.lane();
-        for partition in write.partitions().chain(coordinator_partition) {
+        for partition in write.partitions().chain(group_partition) {
             match cx.view.locate(partition, cx.config.layout()) {
                 Some(location) if location.assignment.lane == self.lanes[lane].id() => {}
                 Some(_) => return Err(NOT_ONE_LANE),
@@ -296,8 +296,7 @@ impl ParticipantHandler<'_> {
                     }
 
                     let owner = log.transactions().owner_for(sender);
-                    if let Some(partition) =
-                        job.rest.partitions().chain(job.coordinator_partition).next()
+                    if let Some(partition) = job.rest.partitions().chain(job.group_partition).next()
                     {
                         require_room(cx, log, &owner, partition, JOIN_ITEMS)?;
                     }
@@ -391,27 +390,26 @@ impl ParticipantHandler<'_> {
             job.rest.acceptances.truncate(first);
         }
 
-        if let Some((staged, coordinator_partition)) =
-            job.rest.offsets.as_ref().zip(job.coordinator_partition)
+        if let Some((staged, group_partition)) = job.rest.offsets.as_ref().zip(job.group_partition)
         {
             self.groups().change_for_transaction(
                 cx,
-                coordinator_partition,
+                group_partition,
                 &join_request.sender,
                 true,
                 |_, _, _| Ok(()),
             )?;
-            self.enlist(cx, lane, producer, coordinator_partition)?;
+            self.enlist(cx, lane, producer, group_partition)?;
             let end = self.groups().change_for_transaction(
                 cx,
-                coordinator_partition,
+                group_partition,
                 &join_request.sender,
                 false,
                 |coordinator, context, journal| {
                     coordinator.stage(context, journal, producer, staged)
                 },
             )?;
-            job.journals.0.insert(coordinator_partition, end);
+            job.journals.0.insert(group_partition, end);
             job.rest.offsets = None;
         }
 

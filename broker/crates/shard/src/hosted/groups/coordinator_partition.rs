@@ -65,14 +65,14 @@ impl StateMachine for Coordinator {
 
 /// Continues replaying a coordinator partition. When the replay completes, starts the sessions of all members.
 pub fn continue_load(
-    coordinator_partition: &mut CoordinatorPartition,
+    host: &mut CoordinatorPartition,
     cx: &mut Cx<'_>,
     lane: &mut Lane,
     context: &Context<'_>,
 ) {
-    let Some(replayed) = coordinator_partition.continue_replay(cx, lane) else { return };
+    let Some(replayed) = host.continue_replay(cx, lane) else { return };
     let Serving { machine: coordinator, journal, .. } =
-        coordinator_partition.serving().expect("the replay is complete");
+        host.serving().expect("the replay is complete");
     cx.counters.group_loads += 1;
     // Extend the sessions, because the previous leader may have kept renewing them until it noticed that it had lost
     // its quorum.
@@ -97,14 +97,14 @@ pub fn journal_refusal(
 
 /// Executes a request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
 pub fn execute(
-    coordinator_partition: &mut CoordinatorPartition,
+    host: &mut CoordinatorPartition,
     cx: &mut Cx<'_>,
     context: &Context<'_>,
     caller: Caller,
     request: GroupRequest,
 ) -> Result<Option<GroupReply>, Refusal> {
     let Serving { machine: coordinator, journal, appender, replies } =
-        coordinator_partition.serving().ok_or(LOADING)?;
+        host.serving().ok_or(LOADING)?;
     let account = context.subject.account();
     let renewed_epoch = epoch_of_plain_heartbeat(&request);
     let mut context = context.clone();
@@ -140,7 +140,7 @@ pub fn execute(
 
 /// Executes a Kafka protocol request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
 pub fn execute_kafka(
-    coordinator_partition: &mut CoordinatorPartition,
+    host: &mut CoordinatorPartition,
     parked: &mut Parked,
     cx: &mut Cx<'_>,
     context: &Context<'_>,
@@ -148,18 +148,10 @@ pub fn execute_kafka(
     request: KafkaGroupRequest,
 ) -> Result<Option<Reply>, Refusal> {
     if let KafkaGroupRequest::Classic { group, request } = request {
-        return execute_classic(
-            coordinator_partition,
-            parked,
-            cx,
-            context,
-            caller,
-            &group,
-            request,
-        );
+        return execute_classic(host, parked, cx, context, caller, &group, request);
     }
     let Serving { machine: coordinator, journal, appender, replies } =
-        coordinator_partition.serving().ok_or(LOADING)?;
+        host.serving().ok_or(LOADING)?;
     let account = context.subject.account();
 
     // The epoch of a member that is staying in the group, and whether its heartbeat carries values that must be
@@ -212,7 +204,7 @@ pub fn execute_kafka(
 /// Executes a request of the classic protocol. Returns the reply if it needs no commit, or `None` if the host holds the
 /// reply or the coordinator has parked the request.
 fn execute_classic(
-    coordinator_partition: &mut CoordinatorPartition,
+    host: &mut CoordinatorPartition,
     parked: &mut Parked,
     cx: &mut Cx<'_>,
     context: &Context<'_>,
@@ -221,7 +213,7 @@ fn execute_classic(
     request: ClassicRequest,
 ) -> Result<Option<Reply>, Refusal> {
     let Serving { machine: coordinator, journal, appender, replies } =
-        coordinator_partition.serving().ok_or(LOADING)?;
+        host.serving().ok_or(LOADING)?;
     let account = context.subject.account();
     // Heartbeats are accepted even while the log refuses the journal or memory is short, so that members keep their
     // sessions.
@@ -254,14 +246,12 @@ fn execute_classic(
 /// Holds the replies to parked requests until they are committed. Must be called after every call that may change a
 /// group.
 pub fn hold_answers(
-    coordinator_partition: &mut CoordinatorPartition,
+    host: &mut CoordinatorPartition,
     parked: &mut Parked,
     cx: &mut Cx<'_>,
     connections: &mut Connections,
 ) {
-    let Some(Serving { machine: coordinator, journal, replies, .. }) =
-        coordinator_partition.serving()
-    else {
+    let Some(Serving { machine: coordinator, journal, replies, .. }) = host.serving() else {
         return;
     };
     for Answer { caller, reply } in coordinator.take_answers() {
@@ -278,12 +268,12 @@ pub fn hold_answers(
 /// Closes a coordinator partition. Its held replies fail, and members with a parked request have to find the next
 /// coordinator.
 pub fn close(
-    coordinator_partition: CoordinatorPartition,
+    host: CoordinatorPartition,
     parked: &mut Parked,
     cx: &mut Cx<'_>,
     connections: &mut Connections,
 ) {
-    for caller in coordinator_partition.close(cx, connections).into_parked() {
+    for caller in host.close(cx, connections).into_parked() {
         if parked.remove(&caller) {
             connections.refuse(cx, caller, NOT_LEADER);
         }

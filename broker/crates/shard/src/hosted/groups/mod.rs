@@ -51,15 +51,15 @@ pub(crate) struct Groups {
     /// The partitions of the internal topic, by number. Empty until the topic exists.
     partitions: Vec<PartitionId>,
     /// The partition ids of `__transactions`. Like the group coordinator partitions, they are closed to clients.
-    transaction_coordinator_partitions: Option<RangeInclusive<PartitionId>>,
-    coordinator_partitions: BTreeMap<PartitionId, CoordinatorPartition>,
+    transaction_partitions: Option<RangeInclusive<PartitionId>>,
+    hosts: BTreeMap<PartitionId, CoordinatorPartition>,
     parked: Parked,
     /// Whether any coordinator partition is loading, or has pending records or replies. If not, a step has nothing to
     /// do here.
     is_busy: bool,
     tick_at: Monotonic,
     /// Number of the first coordinator partition that the last step had no time for. The next step starts there.
-    deferred_coordinator_partition: Option<usize>,
+    deferred_number: Option<usize>,
     /// When a replay or a deferred coordinator partition has to continue, if that is before the next tick.
     continue_at: Option<Monotonic>,
     /// Total time by which ticks were late. It is subtracted from the session clock, so that session timers do not
@@ -92,11 +92,11 @@ impl Groups {
 
     /// Picks up the coordinator partitions once the internal topic has been created.
     pub fn on_view(&mut self, view: &View, now: Monotonic) {
-        if self.transaction_coordinator_partitions.is_none()
+        if self.transaction_partitions.is_none()
             && let Some(topic) = view.topic(TRANSACTIONS_TOPIC)
         {
             let ids = || topic.partitions().map(|(id, _)| id);
-            self.transaction_coordinator_partitions =
+            self.transaction_partitions =
                 ids().min().zip(ids().max()).map(|(first, last)| first..=last);
         }
         if self.partitions.is_empty()
@@ -117,10 +117,7 @@ impl Groups {
     #[inline]
     pub fn is_coordinator_partition(&self, partition: PartitionId) -> bool {
         matches!(self.partitions[..], [first, .., last] if (first..=last).contains(&partition))
-            || self
-                .transaction_coordinator_partitions
-                .as_ref()
-                .is_some_and(|coordinator_partitions| coordinator_partitions.contains(&partition))
+            || self.transaction_partitions.as_ref().is_some_and(|hosts| hosts.contains(&partition))
     }
 
     /// The time at which the groups need their next step. `None` if the cluster has never had a group.
@@ -142,22 +139,14 @@ impl Groups {
         let view = Arc::clone(cx.view);
         let context = self.context(cx, &view);
 
-        let waiting = self
-            .coordinator_partitions
-            .iter()
-            .filter(|(_, coordinator_partition)| coordinator_partition.machine().has_waiting());
+        let waiting = self.hosts.iter().filter(|(_, host)| host.machine().has_waiting());
         let next = waiting.map(|(id, _)| *id).min_by_key(|id| (*id <= self.last_served, *id));
         if let Some(id) = next
-            && let Some(coordinator_partition) =
-                self.coordinator_partitions.get_mut(&id).and_then(CoordinatorPartition::serving)
+            && let Some(host) = self.hosts.get_mut(&id).and_then(CoordinatorPartition::serving)
         {
-            coordinator_partition.machine.continue_waiting(
-                &context,
-                coordinator_partition.journal,
-                |account, units| {
-                    cx.work.charge_account(cx.now.monotonic, account, units);
-                },
-            );
+            host.machine.continue_waiting(&context, host.journal, |account, units| {
+                cx.work.charge_account(cx.now.monotonic, account, units);
+            });
             self.last_served = id;
             cx.counters.group_slices += 1;
             // Mark the groups as busy, so that the end of the step accounts for the memory that they have allocated.
@@ -166,11 +155,7 @@ impl Groups {
 
         self.count_work(cx);
         self.budget.refill();
-        self.budget.set_backlog(
-            self.coordinator_partitions
-                .values()
-                .any(|coordinator_partition| coordinator_partition.machine().has_waiting()),
-        );
+        self.budget.set_backlog(self.hosts.values().any(|host| host.machine().has_waiting()));
     }
 
     /// Accounts for the pattern matching and assignment work that a request caused.
@@ -194,11 +179,7 @@ impl Groups {
 
     pub fn usage(&self) -> Usage {
         let mut sum = Usage::default();
-        for usage in self
-            .coordinator_partitions
-            .values()
-            .map(|coordinator_partition| coordinator_partition.machine().usage())
-        {
+        for usage in self.hosts.values().map(|host| host.machine().usage()) {
             sum.groups += usage.groups;
             sum.members += usage.members;
             sum.bytes += usage.bytes;
@@ -208,15 +189,9 @@ impl Groups {
 
     /// Reports the groups after the name `after` in the coordinator partition with this number, if this shard
     /// coordinates them.
-    pub fn report(
-        &self,
-        cx: &Cx<'_>,
-        coordinator_partition: u32,
-        after: &str,
-        count_max: usize,
-    ) -> GroupsReport {
+    pub fn report(&self, cx: &Cx<'_>, host: u32, after: &str, count_max: usize) -> GroupsReport {
         let mut report = GroupsReport::default();
-        let Some(coordinator) = self.coordinator(coordinator_partition) else { return report };
+        let Some(coordinator) = self.coordinator(host) else { return report };
         let context = self.context(cx, cx.view);
 
         for (summary, problems) in coordinator.reports_after(&context, after).take(count_max) {
@@ -238,9 +213,9 @@ impl Groups {
 
     /// The coordinator for the coordinator partition with this number, once it has been replayed.
     fn coordinator(&self, number: u32) -> Option<&Coordinator> {
-        self.coordinator_partitions
+        self.hosts
             .get(&self.coordinator_partition(number)?)
-            .filter(|coordinator_partition| coordinator_partition.is_replayed())
+            .filter(|host| host.is_replayed())
             .map(CoordinatorPartition::machine)
     }
 
@@ -254,18 +229,16 @@ impl Groups {
         read: Read,
         pieces: Vec<Piece>,
     ) {
-        if let Some(coordinator_partition) = self.coordinator_partitions.get_mut(&partition) {
-            coordinator_partition.on_read(cx, lane, id, read, &pieces);
+        if let Some(host) = self.hosts.get_mut(&partition) {
+            host.on_read(cx, lane, id, read, &pieces);
         }
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
     /// Returns a lane in which a loading coordinator partition has hit a corrupt entry since the last call.
     pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
-        let mut coordinator_partitions = self.coordinator_partitions.values_mut();
-        coordinator_partitions.find_map(|coordinator_partition| {
-            coordinator_partition.take_damage(now).then(|| coordinator_partition.leadership().lane)
-        })
+        let mut hosts = self.hosts.values_mut();
+        hosts.find_map(|host| host.take_damage(now).then(|| host.leadership().lane))
     }
 
     fn context<'a>(&self, cx: &Cx<'_>, view: &'a View) -> Context<'a> {
@@ -355,20 +328,13 @@ impl GroupsHandler<'_> {
             subject,
             ..self.groups.context(cx, &view)
         };
-        let coordinator_partition =
-            self.groups.coordinator_partitions.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let host = self.groups.hosts.get_mut(&partition).ok_or(NOT_LEADER)?;
         if matches!(request, GroupRequest::Heartbeat(_)) {
             self.groups.member_connections.extend(context.connection);
         }
-        let result =
-            coordinator_partition::execute(coordinator_partition, cx, &context, caller, request);
-        coordinator_partition::hold_answers(
-            coordinator_partition,
-            &mut self.groups.parked,
-            cx,
-            self.connections,
-        );
-        self.groups.is_busy |= coordinator_partition.is_busy();
+        let result = coordinator_partition::execute(host, cx, &context, caller, request);
+        coordinator_partition::hold_answers(host, &mut self.groups.parked, cx, self.connections);
+        self.groups.is_busy |= host.is_busy();
         result
     }
 
@@ -400,23 +366,17 @@ impl GroupsHandler<'_> {
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
         let context = Context { subject, ..self.groups.context(cx, &view) };
-        let coordinator_partition =
-            self.groups.coordinator_partitions.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let host = self.groups.hosts.get_mut(&partition).ok_or(NOT_LEADER)?;
         let result = coordinator_partition::execute_kafka(
-            coordinator_partition,
+            host,
             &mut self.groups.parked,
             cx,
             &context,
             caller,
             request,
         );
-        coordinator_partition::hold_answers(
-            coordinator_partition,
-            &mut self.groups.parked,
-            cx,
-            self.connections,
-        );
-        self.groups.is_busy |= coordinator_partition.is_busy();
+        coordinator_partition::hold_answers(host, &mut self.groups.parked, cx, self.connections);
+        self.groups.is_busy |= host.is_busy();
         result
     }
 
@@ -434,13 +394,12 @@ impl GroupsHandler<'_> {
         self.follow_leadership(cx, partition);
         let view = Arc::clone(cx.view);
         let context = Context { subject, ..self.groups.context(cx, &view) };
-        let coordinator_partition =
-            self.groups.coordinator_partitions.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let host = self.groups.hosts.get_mut(&partition).ok_or(NOT_LEADER)?;
         self.groups.is_busy = true;
-        let lane = &mut self.lanes[coordinator_partition.leadership().lane];
-        coordinator_partition::continue_load(coordinator_partition, cx, lane, &context);
+        let lane = &mut self.lanes[host.leadership().lane];
+        coordinator_partition::continue_load(host, cx, lane, &context);
         let Serving { machine: coordinator, journal, appender, .. } =
-            coordinator_partition.serving().ok_or(RECOVERING)?;
+            host.serving().ok_or(RECOVERING)?;
         if !is_required
             && let Some(refusal) = coordinator_partition::journal_refusal(
                 coordinator,
@@ -452,13 +411,8 @@ impl GroupsHandler<'_> {
             return Err(refusal);
         }
         let result = change(coordinator, &context, journal).map(|()| journal.end());
-        coordinator_partition::hold_answers(
-            coordinator_partition,
-            &mut self.groups.parked,
-            cx,
-            self.connections,
-        );
-        coordinator_partition.advance(cx, self.connections, lane);
+        coordinator_partition::hold_answers(host, &mut self.groups.parked, cx, self.connections);
+        host.advance(cx, self.connections, lane);
         self.groups.count_work(cx);
         result.map_err(|error| Refusal::new(error.code, error.message))
     }
@@ -466,9 +420,7 @@ impl GroupsHandler<'_> {
     /// Cancels the waiting requests of these callers. Their changes stay in the journal, and a member whose request was
     /// parked still counts as joined.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
-        self.groups.coordinator_partitions.values_mut().for_each(|coordinator_partition| {
-            coordinator_partition.cancel(cx, self.connections, callers)
-        });
+        self.groups.hosts.values_mut().for_each(|host| host.cancel(cx, self.connections, callers));
         // Refuse the parked requests now. A rebalance may last for days, and a shard that has forwarded a request keeps
         // it in memory until a result arrives.
         while let Some(&caller) = self.groups.parked.range(callers.range()).next() {
@@ -479,15 +431,8 @@ impl GroupsHandler<'_> {
 
     /// Called at shutdown. Closes all coordinator partitions, and fails their held replies and parked requests.
     pub fn close_all(&mut self, cx: &mut Cx<'_>) {
-        for coordinator_partition in
-            std::mem::take(&mut self.groups.coordinator_partitions).into_values()
-        {
-            coordinator_partition::close(
-                coordinator_partition,
-                &mut self.groups.parked,
-                cx,
-                self.connections,
-            );
+        for host in std::mem::take(&mut self.groups.hosts).into_values() {
+            coordinator_partition::close(host, &mut self.groups.parked, cx, self.connections);
         }
     }
 
@@ -522,29 +467,20 @@ impl GroupsHandler<'_> {
         };
 
         // Only a tick visits idle coordinator partitions, so that they cost nothing in an ordinary step.
-        let first = self.groups.deferred_coordinator_partition.take().unwrap_or(0);
+        let first = self.groups.deferred_number.take().unwrap_or(0);
         let mut step_bytes = 0;
         for number in (first..self.groups.partitions.len()).chain(0..first) {
             let partition = self.groups.partitions[number];
             if !is_tick
-                && !self
-                    .groups
-                    .coordinator_partitions
-                    .get(&partition)
-                    .is_some_and(CoordinatorPartition::is_busy)
+                && !self.groups.hosts.get(&partition).is_some_and(CoordinatorPartition::is_busy)
             {
                 continue;
             }
             self.follow_leadership(cx, partition);
-            let Some(coordinator_partition) =
-                self.groups.coordinator_partitions.get_mut(&partition)
-            else {
+            let Some(host) = self.groups.hosts.get_mut(&partition) else {
                 continue;
             };
-            if is_tick
-                && let Some(Serving { machine: coordinator, journal, .. }) =
-                    coordinator_partition.serving()
-            {
+            if is_tick && let Some(Serving { machine: coordinator, journal, .. }) = host.serving() {
                 if !closed.is_empty() {
                     coordinator.on_connections_closed(&context, &closed);
                 }
@@ -552,21 +488,21 @@ impl GroupsHandler<'_> {
             }
 
             coordinator_partition::hold_answers(
-                coordinator_partition,
+                host,
                 &mut self.groups.parked,
                 cx,
                 self.connections,
             );
             if step_bytes >= STEP_BYTES {
-                self.groups.deferred_coordinator_partition.get_or_insert(number);
+                self.groups.deferred_number.get_or_insert(number);
                 continue;
             }
 
-            let lane = &mut self.lanes[coordinator_partition.leadership().lane];
-            let bytes_before = coordinator_partition.processed_bytes();
-            coordinator_partition::continue_load(coordinator_partition, cx, lane, &context);
-            coordinator_partition.advance(cx, self.connections, lane);
-            step_bytes += coordinator_partition.processed_bytes().saturating_sub(bytes_before);
+            let lane = &mut self.lanes[host.leadership().lane];
+            let bytes_before = host.processed_bytes();
+            coordinator_partition::continue_load(host, cx, lane, &context);
+            host.advance(cx, self.connections, lane);
+            step_bytes += host.processed_bytes().saturating_sub(bytes_before);
         }
         self.groups.count_work(cx);
 
@@ -575,24 +511,18 @@ impl GroupsHandler<'_> {
             self.groups.budget.refill();
         }
 
-        let coordinator_partitions = self.groups.coordinator_partitions.values();
-        let is_deferred = self.groups.deferred_coordinator_partition.is_some();
-        let deadlines = coordinator_partitions.filter_map(|coordinator_partition| {
-            coordinator_partition.next_deadline(cx.now.monotonic)
-        });
+        let hosts = self.groups.hosts.values();
+        let is_deferred = self.groups.deferred_number.is_some();
+        let deadlines = hosts.filter_map(|host| host.next_deadline(cx.now.monotonic));
         self.groups.continue_at = deadlines.chain(is_deferred.then_some(cx.now.monotonic)).min();
-        self.groups.is_busy = is_deferred
-            || self.groups.coordinator_partitions.values().any(CoordinatorPartition::is_busy);
+        self.groups.is_busy =
+            is_deferred || self.groups.hosts.values().any(CoordinatorPartition::is_busy);
 
         // After a failover, or with a smaller budget, the groups can need more memory than the ledger's capacity. The
         // excess is not counted against the budget, because it would block the shard's requests, including those that
         // delete groups.
-        let backlog_bytes: usize = self
-            .groups
-            .coordinator_partitions
-            .values()
-            .map(CoordinatorPartition::backlog_bytes)
-            .sum();
+        let backlog_bytes: usize =
+            self.groups.hosts.values().map(CoordinatorPartition::backlog_bytes).sum();
         let bytes = self.groups.usage().bytes.min(cx.ledgers.stored.capacity()) + backlog_bytes;
         cx.hold(bytes);
         cx.release(std::mem::replace(&mut self.groups.held_bytes, bytes));
@@ -601,17 +531,15 @@ impl GroupsHandler<'_> {
     /// Drops the coordinator when its leadership has ended, and creates one for a new leadership.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
         let leadership = Leadership::of(partition, self.partitions, self.lanes);
-        let coordinator_partitions = &mut self.groups.coordinator_partitions;
-        if coordinator_partitions.get(&partition).map(CoordinatorPartition::leadership)
-            == leadership
-        {
+        let hosts = &mut self.groups.hosts;
+        if hosts.get(&partition).map(CoordinatorPartition::leadership) == leadership {
             return;
         }
-        if let Some(ended) = coordinator_partitions.remove(&partition) {
+        if let Some(ended) = hosts.remove(&partition) {
             coordinator_partition::close(ended, &mut self.groups.parked, cx, self.connections);
         }
         if let Some(leadership) = leadership {
-            coordinator_partitions.insert(
+            hosts.insert(
                 partition,
                 CoordinatorPartition::new(partition, leadership, ReadOwner::Groups(partition)),
             );
