@@ -552,13 +552,8 @@ fn ratios(scenario: &Scenario, figures: &Figures, baseline: &Baseline) -> Vec<Ra
     }
     let (per_second, megabytes) = (figures.per_second, figures.megabytes_per_second);
     if !scenario.schedule.is_open() {
-        ratios.push(rate(
-            "throughput",
-            per_second,
-            baseline.same_load.per_second,
-            "/s",
-            &same_load,
-        ));
+        let of_baseline = baseline.same_load.per_second;
+        ratios.push(rate("throughput", per_second, of_baseline, "/s", &same_load));
     }
     let capacity = "the bare loop's capacity, one record to a batch";
     ratios.extend([

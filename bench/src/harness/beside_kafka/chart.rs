@@ -239,13 +239,9 @@ impl Picture {
         self.y += LINE_HEIGHT;
         let medians = series.lines(|round| round.p50_ns, |baseline| baseline.p50);
         let tails = series.lines(|round| round.p99_ns, |baseline| baseline.p99);
-        self.add_curves(PANELS_LEFT, "median ack latency (lower is better)", series, &medians);
-        self.add_curves(
-            PANELS_LEFT + PANEL_WIDTH,
-            "p99 ack latency (lower is better)",
-            series,
-            &tails,
-        );
+        let [median, tail] = WRITERS.map(|figure| format!("{} (lower is better)", figure.name));
+        self.add_curves(PANELS_LEFT, &median, series, &medians);
+        self.add_curves(PANELS_LEFT + PANEL_WIDTH, &tail, series, &tails);
 
         let mut y = self.y;
         for line in &medians {

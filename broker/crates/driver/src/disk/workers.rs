@@ -80,11 +80,8 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
             let path = core.with(|inner| inner.disks.path(&disk_path));
             let direct = open(core, &path, false).await?;
             let bytes = direct.size().await.map_err(disk_error)?;
-            insert_file(
-                core,
-                file,
-                OpenFile::new(direct, path, PacedFile::new(disk_path.directory)),
-            );
+            let paced = PacedFile::new(disk_path.directory);
+            insert_file(core, file, OpenFile::new(direct, path, paced));
             core.with(|inner| inner.disks.on_named(file, &disk_path, bytes));
             Ok(DiskDone::Opened { bytes })
         }
@@ -97,11 +94,8 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
                 blocking(move || std::fs::remove_file(path)).await?;
                 return Err(error);
             }
-            insert_file(
-                core,
-                file,
-                OpenFile::new(direct, path, PacedFile::new(disk_path.directory)),
-            );
+            let paced = PacedFile::new(disk_path.directory);
+            insert_file(core, file, OpenFile::new(direct, path, paced));
             core.with(|inner| inner.disks.on_named(file, &disk_path, bytes));
             Ok(DiskDone::Done)
         }

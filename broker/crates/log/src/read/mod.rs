@@ -471,7 +471,7 @@ fn hand_out(memory: &mut dyn Memory, piece: Piece, pieces: &mut Vec<Piece>) {
     pieces.push(piece);
 }
 
-fn release_all(memory: &mut dyn Memory, pieces: &mut Vec<Piece>) {
+pub fn release_all(memory: &mut dyn Memory, pieces: &mut Vec<Piece>) {
     for piece in pieces.drain(..) {
         memory.release(piece.slot);
     }

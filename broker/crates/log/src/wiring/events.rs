@@ -9,6 +9,7 @@ use corelog_protocol::ids::Lsn;
 
 use crate::Log;
 use crate::clean::RewriteContext;
+use crate::read::release_all;
 use crate::step::{Io, LaneRead, LogEvent, LogFailure, Purpose, ReadId};
 
 impl Log {
@@ -124,7 +125,7 @@ impl Log {
         read: ReadId,
         from: Lsn,
         answer: LaneRead,
-        pieces: Vec<Piece>,
+        mut pieces: Vec<Piece>,
     ) {
         let Self { common, reads, tail, writer, segments, partitions, compactor, damage, .. } =
             self;
@@ -145,9 +146,7 @@ impl Log {
             if let Some(corrupt) = rewrite.on_read(cx, answer, &pieces) {
                 damage.on_corrupt(common, segments, corrupt);
             }
-            for piece in pieces {
-                io.memory.release(piece.slot);
-            }
+            release_all(io.memory, &mut pieces);
             return;
         }
 
@@ -156,9 +155,7 @@ impl Log {
         }
         if damage.scrub().is_reading(read) {
             // The read has verified the checksums, which is all that the scrub needs.
-            for piece in pieces {
-                io.memory.release(piece.slot);
-            }
+            release_all(io.memory, &mut pieces);
             damage.on_scrub_read(common, segments, answer, io.now.monotonic);
             self.manifest.on_scrubbed(io.now.monotonic, damage.scrub().position());
         } else if self.uploader.read() == Some(read) {

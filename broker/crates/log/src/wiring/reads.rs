@@ -19,6 +19,7 @@ use crate::Log;
 use crate::compact::Compactor;
 use crate::read::{
     BucketReads, ColdFetch, ReadContext, ReadOutcome, Reads, TimestampFilter, is_only_on_disk,
+    release_all,
 };
 use crate::step::{ColdSource, Io, LaneRead, LoadId, LogEvent, Lookup, Read, ReadId, Requester};
 
@@ -29,16 +30,9 @@ impl Log {
         &'a mut self,
         io: &'a mut Io<'i>,
     ) -> (&'a mut Reads, &'a mut Compactor, ReadContext<'a, 'i>) {
+        let Self { common, tail, writer, segments, partitions, .. } = self;
         let is_closing = self.lifecycle.is_closing();
-        let cx = ReadContext {
-            io,
-            common: &mut self.common,
-            tail: &self.tail,
-            writer: &self.writer,
-            segments: &self.segments,
-            partitions: &self.partitions,
-            is_closing,
-        };
+        let cx = ReadContext { io, common, tail, writer, segments, partitions, is_closing };
         (&mut self.reads, &mut self.compactor, cx)
     }
 
@@ -343,7 +337,7 @@ impl Log {
         }
         if cx.tail.housekeeping.tier.is_some() && has_evicted_transaction(&cx, &pieces) {
             answer = Read::Failed;
-            pieces.drain(..).for_each(|piece| cx.io.memory.release(piece.slot));
+            release_all(cx.io.memory, &mut pieces);
         }
         cx.common.events.push_back(LogEvent::ReadDone { read, answer, pieces });
     }

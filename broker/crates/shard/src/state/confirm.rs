@@ -184,6 +184,7 @@ impl ShardState {
             let bounds = self.lanes[lane].log().partition(wanted.partition)?;
             (wanted.offset > bounds.high_watermark).then_some(lane)
         };
+        let lane_of = |partition: Option<PartitionId>| Vec::from_iter(partition.and_then(led));
         let mut lanes: Vec<LaneIndex> = match request {
             Request::Fetch(fetch, _) => {
                 fetch.partitions.iter().filter_map(led_if_beyond_end).collect()
@@ -191,34 +192,21 @@ impl ShardState {
             Request::Offsets(queries) => {
                 queries.iter().filter_map(|query| led(query.partition)).collect()
             }
-            Request::DeleteRecords(deletion) => led(deletion.partition).into_iter().collect(),
-            Request::Group(request) if !is_of_member(request) => self
-                .groups
-                .coordinator_partition(request.home())
-                .and_then(led)
-                .into_iter()
-                .collect(),
-            Request::KafkaGroup(request) if !request.is_of_member() => self
-                .groups
-                .coordinator_partition(request.home())
-                .and_then(led)
-                .into_iter()
-                .collect(),
-            Request::Queue(request) if !is_of_worker(request) => {
-                led(request.partition()).into_iter().collect()
+            Request::DeleteRecords(deletion) => lane_of(Some(deletion.partition)),
+            Request::Group(request) if !is_of_member(request) => {
+                lane_of(self.groups.coordinator_partition(request.home()))
             }
-            Request::Transaction(request) => match &**request {
-                TransactionRequest::List(list) => self
-                    .coordinators
-                    .coordinator_partition(list.home)
-                    .and_then(led)
-                    .into_iter()
-                    .collect(),
-                TransactionRequest::Producers(producers) => {
-                    led(producers.partition).into_iter().collect()
+            Request::KafkaGroup(request) if !request.is_of_member() => {
+                lane_of(self.groups.coordinator_partition(request.home()))
+            }
+            Request::Queue(request) if !is_of_worker(request) => lane_of(Some(request.partition())),
+            Request::Transaction(request) => lane_of(match &**request {
+                TransactionRequest::List(list) => {
+                    self.coordinators.coordinator_partition(list.home)
                 }
-                TransactionRequest::Coordinate(_) | TransactionRequest::Write(_) => Vec::new(),
-            },
+                TransactionRequest::Producers(producers) => Some(producers.partition),
+                TransactionRequest::Coordinate(_) | TransactionRequest::Write(_) => None,
+            }),
             Request::Produce(_)
             | Request::Watch(_)
             | Request::Group(_)

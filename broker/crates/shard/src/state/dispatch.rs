@@ -74,13 +74,7 @@ impl ShardState {
         // Produce requests skip this step, because a batch needs a payer only if it is forwarded. When memory is short,
         // the produce handler looks up the connection's account itself.
         if !matches!(*request, Request::Produce(_)) {
-            loans::name_payer(
-                cx,
-                self.connections.sessions_mut(),
-                caller,
-                &request,
-                request.subject(),
-            );
+            self.name_payer(cx, caller, &request);
         }
 
         let route = match request.validate() {
@@ -131,7 +125,7 @@ impl ShardState {
                 return self.connections.refuse(cx, caller, refusal_of(cx, &denied.reason));
             }
         };
-        loans::name_payer(cx, self.connections.sessions_mut(), caller, &request, request.subject());
+        self.name_payer(cx, caller, &request);
         let admitted = self.admit(cx, caller, &request, within_limit);
         match admitted.and_then(|()| self.route_to_owner(cx, relay.request.partition())) {
             Ok(Route::Shard(shard)) => self.forward(cx, caller, shard, request),
@@ -195,6 +189,10 @@ impl ShardState {
             return Ok(Route::Here);
         }
         let is_here = |partition| self.partitions.get(partition).is_some();
+        let to_coordinator = |number| {
+            let partition = self.groups.coordinator_partition(number).ok_or(NOT_LEADER)?;
+            self.route_to_owner(cx, partition).or(Err(NOT_LEADER))
+        };
         let split_unless = |are_all_here| if are_all_here { Route::Here } else { Route::Split };
         match request {
             Request::Produce(produce) => self.route_to_owner(cx, produce.header.partition),
@@ -207,18 +205,8 @@ impl ShardState {
                 Ok(split_unless(queries.iter().all(|query| is_here(query.partition))))
             }
             // Members and workers look up the metadata again after `NotLeader`, whatever the reason was.
-            Request::Group(request) => self
-                .route_to_owner(
-                    cx,
-                    self.groups.coordinator_partition(request.home()).ok_or(NOT_LEADER)?,
-                )
-                .or(Err(NOT_LEADER)),
-            Request::KafkaGroup(request) => self
-                .route_to_owner(
-                    cx,
-                    self.groups.coordinator_partition(request.home()).ok_or(NOT_LEADER)?,
-                )
-                .or(Err(NOT_LEADER)),
+            Request::Group(request) => to_coordinator(request.home()),
+            Request::KafkaGroup(request) => to_coordinator(request.home()),
             Request::Queue(request) => {
                 self.route_to_owner(cx, request.partition()).or(Err(NOT_LEADER))
             }
@@ -295,13 +283,7 @@ impl ShardState {
     #[inline(never)]
     fn forward(&mut self, cx: &mut Cx<'_>, caller: Caller, shard: ShardId, mut request: Allowed) {
         if matches!(*request, Request::Produce(_)) {
-            loans::name_payer(
-                cx,
-                self.connections.sessions_mut(),
-                caller,
-                &request,
-                request.subject(),
-            );
+            self.name_payer(cx, caller, &request);
         }
         match crate::data::produce::copy_for_forwarding(cx, &mut request, || {
             rights::subject_of(self.connections.sessions(), caller)
@@ -443,5 +425,11 @@ impl ShardState {
         self.groups().cancel(cx, callers);
         self.queues().cancel(cx, callers);
         self.coordinators().cancel(cx, callers);
+    }
+
+    /// Sets the account that is charged for this request's memory and work.
+    #[inline]
+    fn name_payer(&mut self, cx: &mut Cx<'_>, caller: Caller, request: &Allowed) {
+        loans::name_payer(cx, self.connections.sessions_mut(), caller, request, request.subject());
     }
 }

@@ -26,30 +26,17 @@ impl ShardState {
     }
 
     fn participants(&mut self) -> ParticipantHandler<'_> {
-        let Self {
-            participants,
-            groups,
-            queues,
-            connections,
-            lanes,
-            partitions,
-            fetches,
-            inspector,
-            recorder,
-            commit_messages: out,
-            ..
-        } = self;
         ParticipantHandler {
-            participants,
-            groups,
-            queues,
-            connections,
-            lanes,
-            partitions,
-            fetches,
-            inspector,
-            recorder,
-            out,
+            participants: &mut self.participants,
+            groups: &mut self.groups,
+            queues: &mut self.queues,
+            connections: &mut self.connections,
+            lanes: &mut self.lanes,
+            partitions: &mut self.partitions,
+            fetches: &mut self.fetches,
+            inspector: &mut self.inspector,
+            recorder: &mut self.recorder,
+            out: &mut self.commit_messages,
         }
     }
 

@@ -368,28 +368,16 @@ impl ParticipantHandler<'_> {
     }
 
     fn produce(&mut self) -> ProduceHandler<'_> {
-        let Self {
-            participants,
-            groups,
-            queues,
-            connections,
-            lanes,
-            partitions,
-            fetches,
-            inspector,
-            recorder,
-            ..
-        } = self;
         ProduceHandler {
-            participants,
-            groups,
-            queues,
-            connections,
-            lanes,
-            partitions,
-            fetches,
-            inspector,
-            recorder,
+            participants: self.participants,
+            groups: self.groups,
+            queues: self.queues,
+            connections: self.connections,
+            lanes: self.lanes,
+            partitions: self.partitions,
+            fetches: self.fetches,
+            inspector: self.inspector,
+            recorder: self.recorder,
         }
     }
 

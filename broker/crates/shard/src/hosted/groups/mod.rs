@@ -24,9 +24,7 @@ use corelog_coordinator::group::{
 use corelog_health::report::Fault;
 use corelog_log::{Read, ReadId};
 use corelog_protocol::ids::{Offset, PartitionId};
-use corelog_protocol::message::{
-    GROUPS_TOPIC, GroupReply, GroupRequest, GroupSummary, TRANSACTIONS_TOPIC,
-};
+use corelog_protocol::message::{GROUPS_TOPIC, GroupRequest, GroupSummary, TRANSACTIONS_TOPIC};
 
 use super::connection_of;
 use super::host::{Leadership, Serving};
@@ -294,6 +292,9 @@ pub(crate) struct GroupsHandler<'a> {
     pub partitions: &'a Partitions,
 }
 
+/// A request's reply if it needs no commit, or `None` if the host holds the reply or has parked the request.
+type Executed = Result<Option<Reply>, Refusal>;
+
 impl GroupsHandler<'_> {
     pub fn on_request(
         &mut self,
@@ -305,37 +306,15 @@ impl GroupsHandler<'_> {
         cx.counters.group_heartbeats += u64::from(matches!(request, GroupRequest::Heartbeat(_)));
         cx.counters.group_commits += u64::from(matches!(request, GroupRequest::Commit(_)));
 
-        let result = self.execute(cx, caller, subject, request);
-        self.groups.count_request(cx, caller, subject);
-        if let Some(result) = result.transpose() {
-            self.connections.reply(cx, caller, result.map(Reply::from));
-        }
-    }
-
-    /// Executes a request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
-    fn execute(
-        &mut self,
-        cx: &mut Cx<'_>,
-        caller: Caller,
-        subject: &Subject,
-        request: GroupRequest,
-    ) -> Result<Option<GroupReply>, Refusal> {
-        let partition = self.groups.coordinator_partition(request.home()).ok_or(NOT_LEADER)?;
-        self.follow_leadership(cx, partition);
-        let view = Arc::clone(cx.view);
-        let context = Context {
-            connection: connection_of(cx, caller),
-            subject,
-            ..self.groups.context(cx, &view)
-        };
-        let host = self.groups.hosts.get_mut(&partition).ok_or(NOT_LEADER)?;
+        let connection = connection_of(cx, caller);
         if matches!(request, GroupRequest::Heartbeat(_)) {
-            self.groups.member_connections.extend(context.connection);
+            self.groups.member_connections.extend(connection);
         }
-        let result = coordinator_partition::execute(host, cx, &context, caller, request);
-        coordinator_partition::hold_answers(host, &mut self.groups.parked, cx, self.connections);
-        self.groups.is_busy |= host.is_busy();
-        result
+        self.serve(cx, caller, subject, request.home(), |host, _, cx, context| {
+            let context = Context { connection, ..context };
+            let reply = coordinator_partition::execute(host, cx, &context, caller, request)?;
+            Ok(reply.map(Reply::from))
+        });
     }
 
     /// Handles a Kafka group request. The request's context has no connection, because a closed connection does not
@@ -347,37 +326,40 @@ impl GroupsHandler<'_> {
         subject: &Subject,
         request: KafkaGroupRequest,
     ) {
-        let result = self.execute_kafka(cx, caller, subject, request);
-        self.groups.count_request(cx, caller, subject);
-        if let Some(result) = result.transpose() {
-            self.connections.reply(cx, caller, result);
-        }
+        self.serve(cx, caller, subject, request.home(), |host, parked, cx, context| {
+            coordinator_partition::execute_kafka(host, parked, cx, &context, caller, request)
+        });
     }
 
-    /// Executes a Kafka request. Returns the reply if it needs no commit, or `None` if the host holds the reply.
-    fn execute_kafka(
+    /// Runs a request on the coordinator partition with this number, and replies unless the reply has to wait.
+    fn serve(
         &mut self,
         cx: &mut Cx<'_>,
         caller: Caller,
         subject: &Subject,
-        request: KafkaGroupRequest,
-    ) -> Result<Option<Reply>, Refusal> {
-        let partition = self.groups.coordinator_partition(request.home()).ok_or(NOT_LEADER)?;
-        self.follow_leadership(cx, partition);
-        let view = Arc::clone(cx.view);
-        let context = Context { subject, ..self.groups.context(cx, &view) };
-        let host = self.groups.hosts.get_mut(&partition).ok_or(NOT_LEADER)?;
-        let result = coordinator_partition::execute_kafka(
-            host,
-            &mut self.groups.parked,
-            cx,
-            &context,
-            caller,
-            request,
-        );
-        coordinator_partition::hold_answers(host, &mut self.groups.parked, cx, self.connections);
-        self.groups.is_busy |= host.is_busy();
-        result
+        number: u32,
+        execute: impl FnOnce(
+            &mut CoordinatorPartition,
+            &mut Parked,
+            &mut Cx<'_>,
+            Context<'_>,
+        ) -> Executed,
+    ) {
+        let result = self.groups.coordinator_partition(number).ok_or(NOT_LEADER).and_then(|id| {
+            self.follow_leadership(cx, id);
+            let view = Arc::clone(cx.view);
+            let context = Context { subject, ..self.groups.context(cx, &view) };
+            let Groups { hosts, parked, is_busy, .. } = &mut *self.groups;
+            let host = hosts.get_mut(&id).ok_or(NOT_LEADER)?;
+            let result = execute(host, parked, cx, context);
+            coordinator_partition::hold_answers(host, parked, cx, self.connections);
+            *is_busy |= host.is_busy();
+            result
+        });
+        self.groups.count_request(cx, caller, subject);
+        if let Some(result) = result.transpose() {
+            self.connections.reply(cx, caller, result);
+        }
     }
 
     /// Lets a transaction change the state of a coordinator partition, and appends the change if the log has space.
