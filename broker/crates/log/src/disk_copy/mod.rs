@@ -14,10 +14,9 @@
 mod source;
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::ops::Range;
 
-use corelog_base::io::disk::{DirectoryId, DiskDone, DiskPath, DiskRequest, FileId};
+use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, FileId};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::Epoch;
 pub use source::Original;
@@ -25,7 +24,8 @@ use source::Source;
 
 use crate::format::manifest::Manifest;
 use crate::format::name;
-use crate::step::{Common, Io, Lifecycle, Purpose};
+use crate::step::{Common, Disk, Io, Lifecycle, LogConfig, LogJob, Purpose};
+use crate::store::manifest::{manifest_block, store};
 
 /// Bytes per read and write.
 const PIECE_BYTES: u64 = 512 << 10;
@@ -69,23 +69,23 @@ struct Target {
     end: u64,
 }
 
+/// The open segment file in the target directory.
+#[derive(Clone, Copy, Debug)]
+struct OpenTarget {
+    sequence: u64,
+    file: FileId,
+}
+
+/// The result of a job: the file that the job has opened, if any.
+type Outcome = Result<Option<OpenTarget>, DiskError>;
+
 #[derive(Debug)]
 pub struct DiskCopy {
     to: DirectoryId,
     stage: Stage,
-    /// Planned disk requests that run back to back, in reverse order.
-    script: Vec<DiskRequest>,
-    /// The disk request in flight.
-    request: Option<DiskRequest>,
-    /// The open file in the target directory, with its segment's sequence number. The number is `None` for the manifest
-    /// file.
-    open: Option<(FileId, Option<u64>)>,
+    job: LogJob<Outcome>,
+    open: Option<OpenTarget>,
     targets: BTreeMap<u64, Target>,
-    /// The manifest to write next.
-    manifest: Manifest,
-
-    /// Size of the next file to create, which the free space check must allow for.
-    needed_bytes: u64,
     /// Bytes that the rate limit still allows. `allow` increases the value. It goes negative if a piece is larger than
     /// what was left.
     allowance: i64,
@@ -95,35 +95,31 @@ pub struct DiskCopy {
 
 impl DiskCopy {
     /// Starts copying the log to the directory `to`. `epoch` is the lane's current epoch.
-    pub fn new(to: DirectoryId, epoch: Epoch, common: &Common, io: &mut Io<'_>) -> Self {
-        let lane = common.config.lane;
-        let file = io.ops.next_file(common.config.owner);
+    pub fn new(to: DirectoryId, epoch: Epoch, common: &mut Common, io: &mut Io<'_>) -> Self {
         let mut copy = Self {
             to,
             stage: Stage::Running,
-            script: Vec::new(),
-            request: None,
+            job: LogJob::default(),
             open: None,
             targets: BTreeMap::new(),
-            manifest: Manifest::of_vanished_log(),
-
-            needed_bytes: 0,
             allowance: 0,
             copied_bytes: 0,
             left_bytes: u64::MAX,
         };
+
         // The placeholder manifest describes a log that has lost its entries. Those entries may be from any epoch up to
         // the current one.
-        copy.manifest.promised = epoch;
-        copy.manifest.accepted = epoch;
-        let create =
-            DiskRequest::Create { file, path: name::manifest(to, lane), bytes: BLOCK_BYTES as u64 };
-        copy.plan([
-            DiskRequest::MakeFolder { path: name::manifests(to) },
-            create,
-            DiskRequest::SyncFolder { path: name::manifests(to) },
-            DiskRequest::MakeFolder { path: name::folder(to, lane) },
-        ]);
+        let mut placeholder = Manifest::of_vanished_log();
+        placeholder.promised = epoch;
+        placeholder.accepted = epoch;
+        let (lane, block) = (common.config.lane, manifest_block(&placeholder, &common.config));
+        copy.start(common, io, Purpose::Copy, async move |disk: Disk| {
+            disk.make_folder(name::manifests(to)).await?;
+            let file = disk.create(name::manifest(to, lane), BLOCK_BYTES as u64).await?;
+            write_manifest(&disk, file, block).await?;
+            disk.sync_folder(name::manifests(to)).await?;
+            disk.make_folder(name::folder(to, lane)).await.and(Ok(None))
+        });
         copy
     }
 
@@ -179,58 +175,45 @@ impl DiskCopy {
         } else if self.stage == Stage::Running && original.lifecycle.is_closing() {
             self.cancel();
         }
-        if self.request.is_some() {
+        if self.job.is_running() {
             return;
         }
 
-        if self.script.is_empty() {
-            self.plan_next(common, io, original);
-        }
-        let request = match self.stage {
-            // The copy has ended, so skip the remaining planned requests and just close the open file.
-            Stage::Ending(_) => self.open.map(|(file, _)| DiskRequest::Close { file }),
-            _ => self.script.pop(),
-        };
-        if let Some(request) = request {
-            self.give(common, io, request);
-        }
-    }
-
-    /// Plans the next disk requests once all planned ones have completed.
-    fn plan_next(&mut self, common: &Common, io: &mut Io<'_>, original: &Original<'_>) {
         match self.stage {
             Stage::Running if self.allowance > 0 && original.lifecycle.is_recovered() => {
-                self.plan_segments(common, io, &original.sources(false));
+                self.copy_segments(common, io, &original.sources(false));
             }
             Stage::Finishing => {
                 // The replica is out of service now, so ignore the rate limit.
-                if self.plan_segments(common, io, &original.sources(true)) {
-                    return;
+                self.copy_segments(common, io, &original.sources(true));
+                if !self.job.is_running() {
+                    self.list_segments(common, io, &original.final_manifest(&common.config));
                 }
-                self.manifest = original.final_manifest(&common.config);
-                self.stage = Stage::ListingSegments;
-
-                // The names of the segments must be durable before the manifest lists them.
-                let lane = common.config.lane;
-                let file = io.ops.next_file(common.config.owner);
-                self.plan([
-                    DiskRequest::SyncFolder { path: name::folder(self.to, lane) },
-                    DiskRequest::Open { file, path: name::manifest(self.to, lane) },
-                ]);
             }
-            // The last planned write was a manifest, and it is durable now, so the copy is complete. For `Abandoning`,
-            // which copies no entries, that was the placeholder manifest.
+            // The last job wrote a manifest, so the copy is complete. For `Abandoning`, which copies no entries, that
+            // was the placeholder manifest.
             Stage::Abandoning | Stage::ListingSegments => self.end(CopyState::Complete),
-            Stage::Running | Stage::AwaitingStop | Stage::Ending(_) => {}
+            Stage::Ending(_) => {
+                if let Some(OpenTarget { file, .. }) = self.open.take() {
+                    self.start(common, io, Purpose::Copy, async move |disk: Disk| {
+                        disk.close(file).await;
+                        Ok(None)
+                    });
+                }
+            }
+            Stage::Running | Stage::AwaitingStop => {}
         }
     }
 
-    fn plan<const N: usize>(&mut self, requests: [DiskRequest; N]) {
-        self.script.extend(requests.into_iter().rev());
-    }
-
-    fn path(&self, common: &Common, sequence: u64) -> DiskPath {
-        name::segment(self.to, common.config.lane, sequence)
+    fn start(
+        &mut self,
+        common: &mut Common,
+        io: &mut Io<'_>,
+        purpose: Purpose,
+        work: impl AsyncFnOnce(Disk) -> Outcome + 'static,
+    ) {
+        // An error ends the copy, but does not fail the log.
+        self.job.start(common, io, purpose, async move |disk| Ok(work(disk).await));
     }
 
     fn end(&mut self, state: CopyState) {
@@ -241,81 +224,41 @@ impl DiskCopy {
 
     /// Whether no disk request is in flight and none will follow.
     pub fn is_over(&self) -> bool {
-        matches!(self.stage, Stage::Ending(_)) && self.request.is_none() && self.open.is_none()
+        matches!(self.stage, Stage::Ending(_)) && !self.job.is_running() && self.open.is_none()
     }
 
-    fn give(&mut self, common: &mut Common, io: &mut Io<'_>, request: DiskRequest) {
-        let purpose = match (&request, self.open) {
-            (DiskRequest::Read { .. }, Some((_, Some(sequence)))) => Purpose::CopyRead(sequence),
-            _ => Purpose::Copy,
-        };
-        self.request = Some(request.clone());
-        common.request(io, purpose, request);
-    }
-
-    /// Called when the in-flight disk request completes. A read is immediately followed by its write, which takes over
-    /// the buffer slot.
-    pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: &DiskDone) {
-        let Some(request) = self.request.take() else { return };
-
-        let has_room = |free_bytes: u64| {
-            free_bytes >= common.config.reserve_bytes.saturating_add(self.needed_bytes)
-        };
-        let has_failed = match *done {
-            DiskDone::Failed(_) => true,
-            DiskDone::Space { free_bytes } => !has_room(free_bytes),
-            _ => false,
-        };
-        if has_failed && !matches!(self.stage, Stage::Ending(_)) {
-            let lane = common.config.lane.0;
-            let to = self.to.0;
-            tracing::error!(
-                lane,
-                to,
-                ?request,
-                ?done,
-                "the move to another disk has failed: check both disks, and the free space of the target"
-            );
-            self.end(CopyState::Failed);
-        }
-
-        match (request, self.open) {
-            (DiskRequest::Close { .. }, _) => self.open = None,
-            (DiskRequest::Read { position, slot, len, .. }, Some((file, _)))
-                if !matches!(self.stage, Stage::Ending(_)) =>
-            {
-                self.give(common, io, DiskRequest::Write { file, position, slot, len });
+    /// Called when the disk request in flight completes.
+    pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: DiskDone) {
+        match self.job.resume(common, io, done) {
+            Some(Ok(opened)) => self.open = opened.or(self.open),
+            Some(Err(error)) if !matches!(self.stage, Stage::Ending(_)) => {
+                tracing::error!(
+                    lane = common.config.lane.0,
+                    to = self.to.0,
+                    ?error,
+                    "the move to another disk has failed: check both disks, and the free space of the target"
+                );
+                self.end(CopyState::Failed);
             }
-            (DiskRequest::Read { slot, .. }, _) => io.memory.release(slot),
-            (DiskRequest::Create { file, path, .. } | DiskRequest::Open { file, path }, _)
-                if !has_failed =>
-            {
-                let file_name = path.relative.rsplit('/').next().unwrap_or_default();
-                match name::parse(file_name) {
-                    name::Name::Segment(sequence) => self.open = Some((file, Some(sequence))),
-                    _ => self.write_manifest(common, io, file),
-                }
-            }
-            _ => {}
+            Some(Err(_)) | None => {}
         }
     }
 
-    /// Writes, fsyncs and closes the manifest file once it is open.
-    fn write_manifest(&mut self, common: &mut Common, io: &mut Io<'_>, file: FileId) {
-        self.open = Some((file, None));
-        let slot = io.memory.allocate(BLOCK_BYTES);
-        let block = &mut io.memory.bytes_mut(slot)[..BLOCK_BYTES];
-        self.manifest.encode(common.config.lane, common.config.incarnation, block);
-        self.plan([DiskRequest::Flush { file }, DiskRequest::Close { file }]);
-        self.give(
-            common,
-            io,
-            DiskRequest::Write { file, position: 0, slot, len: BLOCK_BYTES as u32 },
-        );
+    /// Replaces the placeholder with the real manifest.
+    fn list_segments(&mut self, common: &mut Common, io: &mut Io<'_>, manifest: &Manifest) {
+        self.stage = Stage::ListingSegments;
+        let (to, lane, block) =
+            (self.to, common.config.lane, manifest_block(manifest, &common.config));
+        self.start(common, io, Purpose::Copy, async move |disk: Disk| {
+            // The names of the segments must be durable before the manifest lists them.
+            disk.sync_folder(name::folder(to, lane)).await?;
+            let (file, _) = disk.open(name::manifest(to, lane)).await?;
+            write_manifest(&disk, file, block).await.and(Ok(None))
+        });
     }
 
-    /// Plans the next step in copying `sources`. Returns false if everything that they contain so far has been copied.
-    fn plan_segments(&mut self, common: &Common, io: &mut Io<'_>, sources: &[Source]) -> bool {
+    /// Starts the next job in copying `sources`, unless they are fully copied so far.
+    fn copy_segments(&mut self, common: &mut Common, io: &mut Io<'_>, sources: &[Source]) {
         // A rewritten segment keeps its sequence number, so only the nonce shows whether a copy still matches its
         // source.
         let is_current = |sequence: u64, target: &Target| {
@@ -340,47 +283,68 @@ impl DiskCopy {
             .filter(|_| outdated.is_none());
 
         // One target file is open at a time, and it is fsynced before it is closed.
+        let LogConfig { lane, reserve_bytes, .. } = common.config;
+        let to = self.to;
         match (self.open, outdated, next) {
-            (Some((_, open)), _, Some(source)) if open == Some(source.sequence) => {
-                self.plan_piece(io, source)
+            (Some(open), _, Some(source)) if open.sequence == source.sequence => {
+                self.copy_piece(common, io, source, open.file);
             }
             // The copy has caught up. Keep the file open for the active segment's next write groups.
-            (Some(_), None, None) if self.stage != Stage::Finishing => return false,
-            (Some((file, _)), ..) => {
-                self.plan([DiskRequest::Flush { file }, DiskRequest::Close { file }])
+            (Some(_), None, None) if self.stage != Stage::Finishing => {}
+            (Some(OpenTarget { file, .. }), ..) => {
+                self.open = None;
+                self.start(common, io, Purpose::Copy, async move |disk: Disk| {
+                    let synced = disk.fsync(file).await;
+                    disk.close(file).await;
+                    synced.and(Ok(None))
+                });
             }
-            // The cleaner has dropped or rewritten the source segment, so its copy is outdated.
+            // The cleaner has dropped or rewritten the segment.
             (None, Some(sequence), _) => {
                 self.targets.remove(&sequence);
-                self.plan([DiskRequest::Remove { path: self.path(common, sequence) }]);
+                self.start(common, io, Purpose::Copy, async move |disk: Disk| {
+                    disk.remove(name::segment(to, lane, sequence)).await.and(Ok(None))
+                });
             }
-            (None, None, Some(&Source { sequence, nonce, file_bytes: bytes, .. })) => {
-                let file = io.ops.next_file(common.config.owner);
-                let path = self.path(common, sequence);
-                if let Entry::Vacant(missing) = self.targets.entry(sequence) {
-                    missing.insert(Target { nonce, end: 0 });
-                    self.needed_bytes = bytes;
-                    self.plan([
-                        DiskRequest::Space { directory: self.to },
-                        DiskRequest::Create { file, path, bytes },
-                    ]);
-                } else {
-                    self.plan([DiskRequest::Open { file, path }]);
-                }
+            (None, None, Some(&Source { sequence, nonce, file_bytes, .. })) => {
+                let exists = self.targets.contains_key(&sequence);
+                self.targets.entry(sequence).or_insert(Target { nonce, end: 0 });
+                let path = name::segment(to, lane, sequence);
+                self.start(common, io, Purpose::Copy, async move |disk: Disk| {
+                    let file = if exists {
+                        disk.open(path).await?.0
+                    } else if disk.free_bytes(to).await? < reserve_bytes.saturating_add(file_bytes)
+                    {
+                        return Err(DiskError::Full);
+                    } else {
+                        disk.create(path, file_bytes).await?
+                    };
+                    Ok(Some(OpenTarget { sequence, file }))
+                });
             }
-            (None, None, None) => return false,
+            (None, None, None) => {}
         }
-        true
     }
 
-    fn plan_piece(&mut self, io: &mut Io<'_>, source: &Source) {
+    fn copy_piece(&mut self, common: &mut Common, io: &mut Io<'_>, source: &Source, file: FileId) {
         let Some(target) = self.targets.get_mut(&source.sequence) else { return };
         let Range { start: position, end } = source.next_part(target.end);
         let len = (end - position).min(PIECE_BYTES);
         target.end = position + len;
         self.allowance -= len as i64;
         self.copied_bytes += len;
-        let slot = io.memory.allocate(len as usize);
-        self.plan([DiskRequest::Read { file: source.file, position, slot, len: len as u32 }]);
+
+        let original = source.file;
+        self.start(common, io, Purpose::CopyRead(source.sequence), async move |disk: Disk| {
+            let bytes = disk.read(original, position, len as usize).await?;
+            disk.write(file, position, bytes).await.and(Ok(None))
+        });
     }
+}
+
+/// Writes and fsyncs an open manifest file, and closes it even if that fails.
+async fn write_manifest(disk: &Disk, file: FileId, block: Vec<u8>) -> Result<(), DiskError> {
+    let stored = store(disk, file, block).await;
+    disk.close(file).await;
+    stored
 }

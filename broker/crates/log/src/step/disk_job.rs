@@ -4,14 +4,16 @@
 //! within the shard's step. A job is therefore as deterministic as a hand-written state machine.
 //!
 //! A future cannot borrow the log or the memory pool across steps, so a job owns its inputs and copies the bytes that
-//! it reads and writes. That suits metadata and recovery. Produce, fetch and replication do not use jobs.
+//! it reads and writes. That suits background work. Produce, fetch and replication do not use jobs.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskPath, DiskRequest, FileId, ListedFile};
+use corelog_base::io::disk::{
+    DirectoryId, DiskDone, DiskError, DiskPath, DiskRequest, FileId, ListedFile,
+};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_remote_log::Job;
 
@@ -103,6 +105,13 @@ impl Disk {
     pub async fn list(&self, path: DiskPath) -> Result<Vec<ListedFile>, DiskError> {
         match self.run(DiskRequest::List { path }).await? {
             DiskDone::Listed { files } => Ok(files),
+            _ => Err(DiskError::Io),
+        }
+    }
+
+    pub async fn free_bytes(&self, directory: DirectoryId) -> Result<u64, DiskError> {
+        match self.run(DiskRequest::Space { directory }).await? {
+            DiskDone::Space { free_bytes } => Ok(free_bytes),
             _ => Err(DiskError::Io),
         }
     }
@@ -248,6 +257,11 @@ impl<T> LogJob<T> {
         if common.failure.is_some() {
             self.cancel(io.memory);
         }
+        self.resume(common, io, done)
+    }
+
+    /// Like [`Self::on_done`], but the job continues even if the log has failed.
+    pub fn resume(&mut self, common: &mut Common, io: &mut Io<'_>, done: DiskDone) -> Option<T> {
         let (purpose, mut job) = self.0.take()?;
         job.reply(io.memory, done);
         match job.poll(io) {

@@ -225,12 +225,13 @@ impl ManifestFile {
             self.file = File::Missing;
         }
 
-        let LogConfig { directory, lane, incarnation, .. } = common.config;
-        let mut block = vec![0; BLOCK_BYTES];
-        self.content.encode(lane, incarnation, &mut block);
+        let LogConfig { directory, lane, .. } = common.config;
+        let block = manifest_block(&self.content, &common.config);
         let file = self.file;
         self.job.start(common, io, Purpose::Manifest, async move |disk| match file {
-            File::Open(file) => store(&disk, file, block).await,
+            File::Open(file) => {
+                Ok(store(&disk, file, block).await.and(Ok(Outcome::Stored(file)))?)
+            }
             File::Missing | File::AwaitingSpace => create(disk, directory, lane, block).await,
         });
     }
@@ -298,13 +299,20 @@ async fn create(
         created => created?,
     };
 
-    let stored = store(&disk, file, block).await?;
+    store(&disk, file, block).await?;
     disk.sync_folder(name::manifests(directory)).await?;
-    Ok(stored)
+    Ok(Outcome::Stored(file))
 }
 
-async fn store(disk: &Disk, file: FileId, block: Vec<u8>) -> Result<Outcome, LogFailure> {
+/// The contents of the manifest file.
+pub fn manifest_block(manifest: &Manifest, config: &LogConfig) -> Vec<u8> {
+    let mut block = vec![0; BLOCK_BYTES];
+    manifest.encode(config.lane, config.incarnation, &mut block);
+    block
+}
+
+/// Overwrites an open manifest file durably.
+pub async fn store(disk: &Disk, file: FileId, block: Vec<u8>) -> Result<(), DiskError> {
     disk.write(file, 0, block).await?;
-    disk.fsync(file).await?;
-    Ok(Outcome::Stored(file))
+    disk.fsync(file).await
 }

@@ -10,7 +10,6 @@ use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskRequest, File
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::backoff::Backoff;
-use corelog_protocol::ids::{Epoch, Lsn, Position};
 
 use super::reserve::ReserveAccess;
 use crate::format::segment_header::SegmentHeader;
@@ -52,16 +51,6 @@ impl Spare {
             DiskRequest::Close { file: self.file },
         );
     }
-}
-
-/// The variable fields of the next segment's header: see [`SegmentHeader`].
-#[derive(Clone, Copy, Debug)]
-pub struct HeaderFields {
-    pub supersedes: Option<Lsn>,
-    pub is_from_snapshot: bool,
-    pub durable_end: Lsn,
-    pub epoch: Epoch,
-    pub unreplaced: Option<Position>,
 }
 
 /// A request for a segment in the disk reserve.
@@ -303,12 +292,13 @@ impl Preparer {
         self.stage = Stage::Discard;
     }
 
-    /// Starts the next job if one is due. `is_start` means that no segment is active yet.
+    /// Starts the next job if one is due. The preparer fills in the sequence number, size and nonce of `header`.
+    /// `is_start` means that no segment is active yet.
     pub fn advance(
         &mut self,
         common: &mut Common,
         io: &mut Io<'_>,
-        fields: HeaderFields,
+        header: SegmentHeader,
         is_start: bool,
     ) {
         let now = io.now.monotonic;
@@ -322,8 +312,8 @@ impl Preparer {
         self.reserve_requested |= is_start;
 
         match self.stage {
-            Stage::Begin(until) if now >= until => self.begin_attempt(common, io, fields),
-            Stage::Create => self.begin_writing(common, io, fields, None),
+            Stage::Begin(until) if now >= until => self.begin_attempt(common, io, header),
+            Stage::Create => self.begin_writing(common, io, header, None),
             Stage::Discard => {
                 let file = self.next.file;
                 let path =
@@ -339,7 +329,7 @@ impl Preparer {
         self.stage = Stage::Busy;
     }
 
-    fn begin_attempt(&mut self, common: &mut Common, io: &mut Io<'_>, fields: HeaderFields) {
+    fn begin_attempt(&mut self, common: &mut Common, io: &mut Io<'_>, header: SegmentHeader) {
         // On a full disk a smaller file is better than none.
         let least = if !self.was_full {
             self.bytes_wanted
@@ -355,7 +345,7 @@ impl Preparer {
             self.next.file_bytes = spare.file_bytes;
             self.next.written_bytes = spare.written_bytes;
             common.counters.segments_recycled += 1;
-            return self.begin_writing(common, io, fields, Some(spare));
+            return self.begin_writing(common, io, header, Some(spare));
         }
 
         self.next.file_bytes = least;
@@ -364,13 +354,9 @@ impl Preparer {
         let leftover = name::preparation(directory, lane, self.next.sequence);
         self.job.start(common, io, Purpose::Prepare, async move |disk: Disk| {
             _ = disk.remove(leftover).await;
-            if reserve_bytes > 0
-                && let Ok(DiskDone::Space { free_bytes }) =
-                    disk.run(DiskRequest::Space { directory }).await
-            {
-                return Ok(Outcome::Measured(Some(free_bytes)));
-            }
-            Ok(Outcome::Measured(None))
+            let free_bytes =
+                if reserve_bytes > 0 { disk.free_bytes(directory).await.ok() } else { None };
+            Ok(Outcome::Measured(free_bytes))
         });
     }
 
@@ -378,27 +364,13 @@ impl Preparer {
         &mut self,
         common: &mut Common,
         io: &mut Io<'_>,
-        fields: HeaderFields,
+        header: SegmentHeader,
         spare: Option<Spare>,
     ) {
-        let HeaderFields { supersedes, is_from_snapshot, durable_end, epoch, unreplaced } = fields;
-        let LogConfig { directory, lane, cluster, incarnation, .. } = common.config;
+        let Prepared { sequence, file_bytes, .. } = self.next;
         self.next.nonce = common.segment_nonces.draw();
-        let header = SegmentHeader {
-            lane,
-            cluster,
-            incarnation,
-            sequence: self.next.sequence,
-            nonce: self.next.nonce,
-            supersedes,
-            is_from_snapshot,
-            durable_end,
-            epoch,
-            unreplaced,
-            file_bytes: self.next.file_bytes,
-            replaces_through: None,
-            rewrites: 0,
-        };
+        let header = SegmentHeader { sequence, file_bytes, nonce: self.next.nonce, ..header };
+        let directory = common.config.directory;
         let work = async move |disk| write_segment(disk, directory, header, spare).await;
         self.job.start(common, io, Purpose::Prepare, work);
     }

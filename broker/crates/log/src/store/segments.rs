@@ -9,16 +9,17 @@ use corelog_base::io::disk::DiskDone;
 use corelog_protocol::ids::Lsn;
 
 use super::footer::FooterWriter;
-use super::prepare::{HeaderFields, Prepared, Preparer};
+use super::prepare::{Prepared, Preparer};
 use super::segment::{
     ActiveSegment, CleaningState, INDEX_ENTRIES_TARGET, SealedSegment, SpareIndexEntries,
 };
 use super::sizes::SegmentSizes;
 use crate::format::blocks;
+use crate::format::segment_header::SegmentHeader;
 use crate::state::partitions::{Part, Partition, Partitions};
 use crate::state::replica::ReplicaState;
 use crate::state::tail::Tail;
-use crate::step::{Common, Io};
+use crate::step::{Common, Io, LogConfig};
 
 pub struct Segments {
     active: Option<ActiveSegment>,
@@ -203,14 +204,24 @@ impl Segments {
         replica: &ReplicaState,
     ) {
         let is_start = self.active.is_none();
-        let is_replicated = common.config.replicated;
-        let header = HeaderFields {
+        let LogConfig { lane, cluster, incarnation, replicated, .. } = common.config;
+        let header = SegmentHeader {
+            lane,
+            cluster,
+            incarnation,
+
             // The first segment after startup records the LSN from which all older segments are invalid.
             supersedes: is_start.then_some(tail.next_lsn),
             is_from_snapshot: is_start && self.is_from_snapshot,
             durable_end: tail.durable_end,
-            epoch: if is_replicated { replica.accepted() } else { tail.epoch },
+            epoch: if replicated { replica.accepted() } else { tail.epoch },
             unreplaced: replica.unreplaced(),
+            replaces_through: None,
+            rewrites: 0,
+            // The preparer chooses these.
+            sequence: 0,
+            nonce: 0,
+            file_bytes: 0,
         };
         self.preparer.advance(common, io, header, is_start);
     }

@@ -11,7 +11,7 @@ impl Log {
     /// Starts copying the log to another data directory, which has no files of this lane. `epoch` is the lane's current
     /// epoch. [`Self::allow_copy`] sets the pace.
     pub fn begin_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
-        let copy = DiskCopy::new(to, epoch, &self.common, io);
+        let copy = DiskCopy::new(to, epoch, &mut self.common, io);
         self.start_copy(io, copy);
     }
 
@@ -19,7 +19,7 @@ impl Log {
     /// up as if it had lost its files.
     pub fn begin_empty_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
         assert!(self.common.failure.is_some());
-        let copy = DiskCopy::new(to, epoch, &self.common, io).without_entries();
+        let copy = DiskCopy::new(to, epoch, &mut self.common, io).without_entries();
         self.start_copy(io, copy);
     }
 

@@ -68,7 +68,7 @@ impl Log {
             Purpose::Repair => self.on_repair_done(io, done),
             Purpose::Copy | Purpose::CopyRead(_) => {
                 if let Some(copy) = &mut self.copy {
-                    copy.on_done(common, io, &done);
+                    copy.on_done(common, io, done);
                 }
             }
         }
