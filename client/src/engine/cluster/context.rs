@@ -89,11 +89,9 @@ impl Context {
         }
     }
 
-    /// Schedules a retry `nanos` from now. Returns the time of the retry.
-    pub(crate) fn retry_after(&mut self, nanos: u64, retry: Retry) -> Monotonic {
-        let at = self.now.after(nanos);
-        self.retries.insert((at, retry));
-        at
+    /// Schedules a retry `nanos` from now.
+    pub(crate) fn retry_after(&mut self, nanos: u64, retry: Retry) {
+        self.retries.insert((self.now.after(nanos), retry));
     }
 
     /// The backoff that the broker asked for, plus up to 50 % jitter, in ns. The jitter keeps clients that were refused

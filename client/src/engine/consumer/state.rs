@@ -1,15 +1,15 @@
 //! The state machine of an assignment.
 //!
 //! ```text
-//! AwaitingMetadata ─► AwaitingLeader ─► ResolvingOffset ─► Idle ─► Queued ─► Fetching
-//!                                                          ▲ ▲       │          │
-//!                                                          │ Starved ◄          │
-//!                                                          └────────────────────┘
-//! ```
-//! Steps that are not needed are skipped: an assignment that starts at an explicit offset goes straight to `Idle`. A
-//! refused request leads to `BackingOff`, an error to `Failed`, and a seek back to the start.
+//! AwaitingMetadata ─► AwaitingLeader ─► ResolvingOffset ─► Idle
 //!
-//! An assignment that is waiting is in exactly one list, which its state names. [`Consumers::enter`] keeps the lists and
+//! Idle ─► Queued ─┬─► Fetching ─► Idle
+//!                 └─► Starved ──► Idle
+//! ```
+//! Steps that are not needed are skipped, so an assignment that starts at an explicit offset goes straight to `Idle`. A
+//! refused request leads to `BackingOff`, and an error leads to `Failed`. A seek restarts the state machine.
+//!
+//! An assignment is in at most one waiting list, and its state says in which. [`Consumers::enter`] keeps the lists and
 //! the state in agreement.
 
 use super::consumers::Consumers;
@@ -105,7 +105,7 @@ impl Progress {
         }
     }
 
-    /// Makes the replies to all earlier fetches and watches stale.
+    /// Makes the replies to all earlier requests stale. If an offset query was in flight, the caller must restart it.
     pub(crate) fn cancel_fetch(&mut self) {
         self.end_fetch(self.generation);
         self.generation += 1;

@@ -1,7 +1,7 @@
 //! Copies a running log to another data directory, to move it between a broker's disks.
 //!
 //! ```text
-//! manifest that lists a missing segment ─ segments, round by round ─ the log stops ─ the rest ─ true manifest
+//! manifest that lists a missing segment ─ segments, round by round ─ the log stops ─ the rest ─ real manifest
 //! ```
 //! The copy starts with a placeholder manifest that lists a missing segment. Most segments are then copied while the
 //! log keeps running, and the rest after it has stopped. The real manifest is written last. Until then, the copy looks
@@ -76,14 +76,22 @@ struct OpenTarget {
     file: FileId,
 }
 
-/// The result of a job: the file that the job has opened, if any.
-type Outcome = Result<Option<OpenTarget>, DiskError>;
+/// The result of a job.
+#[derive(Debug)]
+enum Outcome {
+    Done,
+    Opened(OpenTarget),
+    /// The bytes of the source at this position.
+    Read(u64, Vec<u8>),
+}
 
 #[derive(Debug)]
 pub struct DiskCopy {
     to: DirectoryId,
     stage: Stage,
-    job: LogJob<Outcome>,
+    /// The placeholder manifest, until the first job writes it.
+    placeholder: Option<Manifest>,
+    job: LogJob<Result<Outcome, DiskError>>,
     open: Option<OpenTarget>,
     targets: BTreeMap<u64, Target>,
     /// Bytes that the rate limit still allows. `allow` increases the value. It goes negative if a piece is larger than
@@ -94,33 +102,23 @@ pub struct DiskCopy {
 }
 
 impl DiskCopy {
-    /// Starts copying the log to the directory `to`. `epoch` is the lane's current epoch.
-    pub fn new(to: DirectoryId, epoch: Epoch, common: &mut Common, io: &mut Io<'_>) -> Self {
-        let mut copy = Self {
+    /// Prepares a copy of the log in the directory `to`. `epoch` is the lane's current epoch.
+    pub fn new(to: DirectoryId, epoch: Epoch) -> Self {
+        // The placeholder manifest describes a log that has lost its entries. Those entries may be from any epoch up to
+        // the current one.
+        let mut placeholder = Manifest::of_vanished_log();
+        (placeholder.promised, placeholder.accepted) = (epoch, epoch);
+        Self {
             to,
             stage: Stage::Running,
+            placeholder: Some(placeholder),
             job: LogJob::default(),
             open: None,
             targets: BTreeMap::new(),
             allowance: 0,
             copied_bytes: 0,
             left_bytes: u64::MAX,
-        };
-
-        // The placeholder manifest describes a log that has lost its entries. Those entries may be from any epoch up to
-        // the current one.
-        let mut placeholder = Manifest::of_vanished_log();
-        placeholder.promised = epoch;
-        placeholder.accepted = epoch;
-        let (lane, block) = (common.config.lane, manifest_block(&placeholder, &common.config));
-        copy.start(common, io, Purpose::Copy, async move |disk: Disk| {
-            disk.make_folder(name::manifests(to)).await?;
-            let file = disk.create(name::manifest(to, lane), BLOCK_BYTES as u64).await?;
-            write_manifest(&disk, file, block).await?;
-            disk.sync_folder(name::manifests(to)).await?;
-            disk.make_folder(name::folder(to, lane)).await.and(Ok(None))
-        });
-        copy
+        }
     }
 
     /// Turns this into the copy of a failed log, which consists of only the placeholder manifest.
@@ -168,7 +166,7 @@ impl DiskCopy {
         self.copied_bytes
     }
 
-    /// Issues the next disk request if none is in flight.
+    /// Starts the next job if none is running.
     pub fn advance(&mut self, common: &mut Common, io: &mut Io<'_>, original: &Original<'_>) {
         if self.stage != Stage::Abandoning && common.failure.is_some() {
             self.end(CopyState::Failed);
@@ -177,6 +175,18 @@ impl DiskCopy {
         }
         if self.job.is_running() {
             return;
+        }
+
+        if let Some(placeholder) = self.placeholder.take().filter(|_| !self.is_over()) {
+            let (to, lane) = (self.to, common.config.lane);
+            let block = manifest_block(&placeholder, &common.config);
+            return self.start(common, io, Purpose::Copy, async move |disk: Disk| {
+                disk.make_folder(name::manifests(to)).await?;
+                let file = disk.create(name::manifest(to, lane), BLOCK_BYTES as u64).await?;
+                write_manifest(&disk, file, block).await?;
+                disk.sync_folder(name::manifests(to)).await?;
+                disk.make_folder(name::folder(to, lane)).await.and(Ok(Outcome::Done))
+            });
         }
 
         match self.stage {
@@ -197,7 +207,7 @@ impl DiskCopy {
                 if let Some(OpenTarget { file, .. }) = self.open.take() {
                     self.start(common, io, Purpose::Copy, async move |disk: Disk| {
                         disk.close(file).await;
-                        Ok(None)
+                        Ok(Outcome::Done)
                     });
                 }
             }
@@ -210,7 +220,7 @@ impl DiskCopy {
         common: &mut Common,
         io: &mut Io<'_>,
         purpose: Purpose,
-        work: impl AsyncFnOnce(Disk) -> Outcome + 'static,
+        work: impl AsyncFnOnce(Disk) -> Result<Outcome, DiskError> + 'static,
     ) {
         // An error ends the copy, but does not fail the log.
         self.job.start(common, io, purpose, async move |disk| Ok(work(disk).await));
@@ -230,7 +240,14 @@ impl DiskCopy {
     /// Called when the disk request in flight completes.
     pub fn on_done(&mut self, common: &mut Common, io: &mut Io<'_>, done: DiskDone) {
         match self.job.resume(common, io, done) {
-            Some(Ok(opened)) => self.open = opened.or(self.open),
+            Some(Ok(Outcome::Opened(open))) => self.open = Some(open),
+            // The write is a separate job, so that a slow target disk does not keep the cleaner from removing the source.
+            Some(Ok(Outcome::Read(position, bytes))) => {
+                let file = self.open.expect("the target was open before the read").file;
+                self.start(common, io, Purpose::Copy, async move |disk: Disk| {
+                    disk.write(file, position, bytes).await.and(Ok(Outcome::Done))
+                });
+            }
             Some(Err(error)) if !matches!(self.stage, Stage::Ending(_)) => {
                 tracing::error!(
                     lane = common.config.lane.0,
@@ -240,7 +257,7 @@ impl DiskCopy {
                 );
                 self.end(CopyState::Failed);
             }
-            Some(Err(_)) | None => {}
+            Some(Ok(Outcome::Done) | Err(_)) | None => {}
         }
     }
 
@@ -253,7 +270,7 @@ impl DiskCopy {
             // The names of the segments must be durable before the manifest lists them.
             disk.sync_folder(name::folder(to, lane)).await?;
             let (file, _) = disk.open(name::manifest(to, lane)).await?;
-            write_manifest(&disk, file, block).await.and(Ok(None))
+            write_manifest(&disk, file, block).await.and(Ok(Outcome::Done))
         });
     }
 
@@ -287,7 +304,7 @@ impl DiskCopy {
         let to = self.to;
         match (self.open, outdated, next) {
             (Some(open), _, Some(source)) if open.sequence == source.sequence => {
-                self.copy_piece(common, io, source, open.file);
+                self.copy_piece(common, io, source);
             }
             // The copy has caught up. Keep the file open for the active segment's next write groups.
             (Some(_), None, None) if self.stage != Stage::Finishing => {}
@@ -296,14 +313,14 @@ impl DiskCopy {
                 self.start(common, io, Purpose::Copy, async move |disk: Disk| {
                     let synced = disk.fsync(file).await;
                     disk.close(file).await;
-                    synced.and(Ok(None))
+                    synced.and(Ok(Outcome::Done))
                 });
             }
             // The cleaner has dropped or rewritten the segment.
             (None, Some(sequence), _) => {
                 self.targets.remove(&sequence);
                 self.start(common, io, Purpose::Copy, async move |disk: Disk| {
-                    disk.remove(name::segment(to, lane, sequence)).await.and(Ok(None))
+                    disk.remove(name::segment(to, lane, sequence)).await.and(Ok(Outcome::Done))
                 });
             }
             (None, None, Some(&Source { sequence, nonce, file_bytes, .. })) => {
@@ -319,15 +336,15 @@ impl DiskCopy {
                     } else {
                         disk.create(path, file_bytes).await?
                     };
-                    Ok(Some(OpenTarget { sequence, file }))
+                    Ok(Outcome::Opened(OpenTarget { sequence, file }))
                 });
             }
             (None, None, None) => {}
         }
     }
 
-    fn copy_piece(&mut self, common: &mut Common, io: &mut Io<'_>, source: &Source, file: FileId) {
-        let Some(target) = self.targets.get_mut(&source.sequence) else { return };
+    fn copy_piece(&mut self, common: &mut Common, io: &mut Io<'_>, source: &Source) {
+        let target = self.targets.get_mut(&source.sequence).expect("an open target is listed");
         let Range { start: position, end } = source.next_part(target.end);
         let len = (end - position).min(PIECE_BYTES);
         target.end = position + len;
@@ -336,8 +353,7 @@ impl DiskCopy {
 
         let original = source.file;
         self.start(common, io, Purpose::CopyRead(source.sequence), async move |disk: Disk| {
-            let bytes = disk.read(original, position, len as usize).await?;
-            disk.write(file, position, bytes).await.and(Ok(None))
+            Ok(Outcome::Read(position, disk.read(original, position, len, 1).await?))
         });
     }
 }

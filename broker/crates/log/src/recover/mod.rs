@@ -121,7 +121,7 @@ pub struct Recovery {
     /// Empty until the first job has returned it.
     survey: Survey,
     replay: LogReplay,
-    /// The segments that have been replayed. The next one to replay is the survey's segment at this list's length.
+    /// The segments that have been replayed. The length of this list is the index of the next one.
     sealed: Vec<SealedSegment>,
 }
 

@@ -11,7 +11,7 @@ use crate::format::name::Name;
 use crate::format::segment_header::{SegmentHeader, SegmentHeaderError};
 use crate::format::{WRITE_GROUPS_START, blocks, footer, name};
 use crate::step::{Disk, LogConfig, LogFailure, LossKind, LostFile};
-use crate::store::part_reader::{read_part, read_with_retry};
+use crate::store::part_reader::read_part;
 
 impl Survey {
     pub async fn open_segments(
@@ -63,7 +63,8 @@ impl Survey {
         Ok(())
     }
 
-    /// Reads a segment's header. If the file has no header of this log, returns how that loss is reported.
+    /// Reads a segment's header. Returns `None` if the header is valid. If the file has no header of this log,
+    /// the segment counts as lost, and the result says how.
     async fn read_header(
         &mut self,
         disk: &Disk,
@@ -112,7 +113,7 @@ impl Survey {
         let FoundSegment { sequence, file, file_bytes, .. } = *segment;
         let mut read = async |position, len| {
             self.report.bytes_read += len;
-            read_with_retry(disk, file, position, len).await
+            disk.read(file, position, len, 2).await
         };
 
         let block = read(file_bytes - BLOCK_BYTES as u64, BLOCK_BYTES as u64).await?;

@@ -89,6 +89,7 @@ impl Recovery {
         if is_needed && part.bad_blocks.iter().any(is_new) {
             return cx.common.fail(LogFailure::Recovery);
         }
+        self.survey.bad_blocks.extend(part.bad_blocks.iter().map(|position| (at, *position)));
 
         scanner.feed(part.position, &part.bytes, &mut |item| {
             self.replay.on_item(cx.partitions, &item)

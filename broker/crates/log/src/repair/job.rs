@@ -59,15 +59,17 @@ impl Repair {
         if self.is_abandoned {
             self.job.cancel(cx.io.memory);
         }
-        match self.job.on_done(cx.common, cx.io, done) {
-            Some(Some(part)) => self.on_read(cx, &part),
-            Some(None) => {
-                self.counts.rewritten += 1;
-                self.scan_on(cx);
+        let Some(read) = self.job.on_done(cx.common, cx.io, done) else {
+            if !self.job.is_running() {
+                self.stage = Stage::Over(Outcome::Abandoned);
             }
-            None if self.job.is_running() => {}
-            None => self.stage = Stage::Over(Outcome::Abandoned),
+            return;
+        };
+        if let Some(part) = read {
+            return self.on_read(cx, &part);
         }
+        self.counts.rewritten += 1;
+        self.scan_on(cx);
     }
 
     fn on_read(&mut self, cx: &mut RepairContext<'_, '_>, part: &Part) {

@@ -4,7 +4,8 @@
 //! within the shard's step. A job is therefore as deterministic as a hand-written state machine.
 //!
 //! A future cannot borrow the log or the memory pool across steps, so a job owns its inputs and copies the bytes that
-//! it reads and writes. That suits background work. Produce, fetch and replication do not use jobs.
+//! it reads and writes. That suits background work.
+//! The produce, fetch and replication paths do not use jobs for their records.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -18,6 +19,8 @@ use corelog_base::io::memory::{Memory, Piece};
 use corelog_remote_log::Job;
 
 use super::{Common, Io, LogFailure, OpIds, Purpose};
+
+type Result<T, E = DiskError> = std::result::Result<T, E>;
 
 /// A job's access to the disk. Each method submits one [`DiskRequest`] and waits for its completion. A job may have
 /// only one request in flight.
@@ -40,13 +43,13 @@ struct Mailbox {
 #[derive(Debug)]
 enum Call {
     Request(DiskRequest),
-    Read { file: FileId, position: u64, len: usize },
+    Read { file: FileId, position: u64, len: u64 },
     Write { file: FileId, position: u64, bytes: Vec<u8> },
 }
 
 impl Disk {
     /// Returns the file and its size in bytes.
-    pub async fn open(&self, path: DiskPath) -> Result<(FileId, u64), DiskError> {
+    pub async fn open(&self, path: DiskPath) -> Result<(FileId, u64)> {
         let file = self.next_file();
         match self.run(DiskRequest::Open { file, path }).await? {
             DiskDone::Opened { bytes } => Ok((file, bytes)),
@@ -54,34 +57,30 @@ impl Disk {
         }
     }
 
-    pub async fn create(&self, path: DiskPath, bytes: u64) -> Result<FileId, DiskError> {
+    pub async fn create(&self, path: DiskPath, bytes: u64) -> Result<FileId> {
         let file = self.next_file();
         self.run(DiskRequest::Create { file, path, bytes }).await.and(Ok(file))
     }
 
-    pub async fn read(
-        &self,
-        file: FileId,
-        position: u64,
-        len: usize,
-    ) -> Result<Vec<u8>, DiskError> {
-        self.call(Call::Read { file, position, len }).await.map(|(_, bytes)| bytes)
+    /// Reads `len` bytes. Tries up to `attempts` times, because a read error may be transient.
+    pub async fn read(&self, file: FileId, at: u64, len: u64, attempts: u8) -> Result<Vec<u8>> {
+        for _ in 0..attempts {
+            if let Ok((_, bytes)) = self.call(Call::Read { file, position: at, len }).await {
+                return Ok(bytes);
+            }
+        }
+        Err(DiskError::Io)
     }
 
-    pub async fn write(
-        &self,
-        file: FileId,
-        position: u64,
-        bytes: Vec<u8>,
-    ) -> Result<(), DiskError> {
+    pub async fn write(&self, file: FileId, position: u64, bytes: Vec<u8>) -> Result<()> {
         self.call(Call::Write { file, position, bytes }).await.map(drop)
     }
 
-    pub async fn fsync(&self, file: FileId) -> Result<(), DiskError> {
+    pub async fn fsync(&self, file: FileId) -> Result<()> {
         self.run(DiskRequest::Flush { file }).await.map(drop)
     }
 
-    pub async fn rename(&self, file: FileId, to: DiskPath) -> Result<(), DiskError> {
+    pub async fn rename(&self, file: FileId, to: DiskPath) -> Result<()> {
         self.run(DiskRequest::Rename { file, to }).await.map(drop)
     }
 
@@ -90,26 +89,26 @@ impl Disk {
         _ = self.run(DiskRequest::Close { file }).await;
     }
 
-    pub async fn remove(&self, path: DiskPath) -> Result<(), DiskError> {
+    pub async fn remove(&self, path: DiskPath) -> Result<()> {
         self.run(DiskRequest::Remove { path }).await.map(drop)
     }
 
-    pub async fn make_folder(&self, path: DiskPath) -> Result<(), DiskError> {
+    pub async fn make_folder(&self, path: DiskPath) -> Result<()> {
         self.run(DiskRequest::MakeFolder { path }).await.map(drop)
     }
 
-    pub async fn sync_folder(&self, path: DiskPath) -> Result<(), DiskError> {
+    pub async fn sync_folder(&self, path: DiskPath) -> Result<()> {
         self.run(DiskRequest::SyncFolder { path }).await.map(drop)
     }
 
-    pub async fn list(&self, path: DiskPath) -> Result<Vec<ListedFile>, DiskError> {
+    pub async fn list(&self, path: DiskPath) -> Result<Vec<ListedFile>> {
         match self.run(DiskRequest::List { path }).await? {
             DiskDone::Listed { files } => Ok(files),
             _ => Err(DiskError::Io),
         }
     }
 
-    pub async fn free_bytes(&self, directory: DirectoryId) -> Result<u64, DiskError> {
+    pub async fn free_bytes(&self, directory: DirectoryId) -> Result<u64> {
         match self.run(DiskRequest::Space { directory }).await? {
             DiskDone::Space { free_bytes } => Ok(free_bytes),
             _ => Err(DiskError::Io),
@@ -118,7 +117,7 @@ impl Disk {
 
     /// Submits any request. A write of a pool slot must be the job's first request, because the slot would leak if the
     /// job ended before submitting it.
-    pub async fn run(&self, request: DiskRequest) -> Result<DiskDone, DiskError> {
+    pub async fn run(&self, request: DiskRequest) -> Result<DiskDone> {
         self.call(Call::Request(request)).await.map(|(done, _)| done)
     }
 
@@ -126,7 +125,7 @@ impl Disk {
         self.mailbox.borrow_mut().ops.next_file(self.owner)
     }
 
-    async fn call(&self, call: Call) -> Result<(DiskDone, Vec<u8>), DiskError> {
+    async fn call(&self, call: Call) -> Result<(DiskDone, Vec<u8>)> {
         let earlier = self.mailbox.borrow_mut().call.replace(call);
         assert!(earlier.is_none(), "one request at a time");
 
@@ -138,8 +137,8 @@ impl Disk {
     }
 }
 
-/// A running sequence of disk requests with the result `T`. From its start until it returns the result, a job always
-/// has exactly one request in flight.
+/// A running sequence of disk requests with the result `T`. Its owner must pass each completion to [`Self::on_done`], or
+/// else cancel the job.
 #[derive(Debug)]
 pub struct DiskJob<T> {
     disk: Disk,
@@ -171,7 +170,7 @@ impl<T> DiskJob<T> {
         None
     }
 
-    /// Stops the job. Call it instead of [`Self::on_done`], because the disk uses the job's buffer until then.
+    /// Stops the job and releases its buffer, but does not close its files. The request in flight must have completed.
     pub fn cancel(mut self, memory: &mut dyn Memory) {
         self.reply(memory, DiskDone::Failed(DiskError::Io));
     }
@@ -212,6 +211,7 @@ impl<T> DiskJob<T> {
         Progress::Request(match mailbox.call.take().expect("a job waits only for the disk") {
             Call::Request(request) => request,
             Call::Read { file, position, len } => {
+                let len = len as usize;
                 let piece = self.read.insert(Piece::new(io.memory.allocate(len), 0, len));
                 DiskRequest::Read { file, position, slot: piece.slot, len: piece.len }
             }
@@ -223,8 +223,9 @@ impl<T> DiskJob<T> {
     }
 }
 
-/// Holds the [`DiskJob`] of one part of the log, if it has one. An error in the job fails the log, and a failed log
-/// cancels its jobs, so that it writes nothing more.
+/// Holds the [`DiskJob`] of one part of the log, if that part has one. An error in the job fails the log. Once the log has
+/// failed, [`Self::on_done`] cancels the job, so that nothing more is written. The log closes a canceled job's files when
+/// it stops.
 #[derive(Debug)]
 pub struct LogJob<T>(Option<(Purpose, DiskJob<Result<T, LogFailure>>)>);
 

@@ -63,8 +63,8 @@ impl FooterWriter {
             return;
         };
 
-        // The first write has zeros in place of the trailer. The metadata lane has no batches and therefore no pages,
-        // so its footer needs only one write.
+        // The first write has zeros in place of the trailer. The metadata lane has no batches, so its only page is empty
+        // and one write is enough.
         let last_block = common.config.has_topics().then(|| {
             let block = &mut io.memory.bytes_mut(slot)[len as usize - BLOCK_BYTES..len as usize];
             let with_trailer = block.to_vec();

@@ -228,11 +228,10 @@ impl ManifestFile {
         let LogConfig { directory, lane, .. } = common.config;
         let block = manifest_block(&self.content, &common.config);
         let file = self.file;
-        self.job.start(common, io, Purpose::Manifest, async move |disk| match file {
-            File::Open(file) => {
-                Ok(store(&disk, file, block).await.and(Ok(Outcome::Stored(file)))?)
-            }
-            File::Missing | File::AwaitingSpace => create(disk, directory, lane, block).await,
+        self.job.start(common, io, Purpose::Manifest, async move |disk| {
+            let File::Open(file) = file else { return create(disk, directory, lane, block).await };
+            store(&disk, file, block).await?;
+            Ok(Outcome::Stored(file))
         });
     }
 
@@ -272,12 +271,8 @@ async fn load(disk: Disk, directory: DirectoryId, lane: LaneId) -> Result<Outcom
         return Ok(Outcome::Loaded(File::Missing, None));
     }
 
-    for _ in 0..READ_ATTEMPTS {
-        if let Ok(block) = disk.read(file, 0, BLOCK_BYTES).await {
-            return Ok(Outcome::Loaded(File::Open(file), Some(block)));
-        }
-    }
-    Ok(Outcome::Loaded(File::Open(file), None))
+    let block = disk.read(file, 0, BLOCK_BYTES as u64, READ_ATTEMPTS).await;
+    Ok(Outcome::Loaded(File::Open(file), block.ok()))
 }
 
 async fn create(

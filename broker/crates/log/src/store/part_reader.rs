@@ -1,6 +1,6 @@
 //! Reads parts of a segment file for recovery and repairs, from a device that may fail.
 
-use corelog_base::io::disk::{DiskError, FileId};
+use corelog_base::io::disk::FileId;
 use corelog_base::limits::BLOCK_BYTES;
 
 use crate::step::Disk;
@@ -20,26 +20,13 @@ pub struct Part {
 /// Reads a part. If that fails twice, reads it block by block, so that a bad sector loses only one block.
 pub async fn read_part(disk: &Disk, file: FileId, position: u64, len: u64) -> Part {
     let mut part = Part { position, bytes: Vec::new(), bad_blocks: Vec::new() };
-    if let Ok(bytes) = read_with_retry(disk, file, position, len).await {
+    if let Ok(bytes) = disk.read(file, position, len, 2).await {
         return Part { bytes, ..part };
     }
     for at in (position..position + len).step_by(BLOCK_BYTES) {
-        let block = disk.read(file, at, BLOCK_BYTES).await;
+        let block = disk.read(file, at, BLOCK_BYTES as u64, 1).await;
         part.bad_blocks.extend(block.is_err().then_some(at));
         part.bytes.extend(block.unwrap_or_else(|_| vec![0; BLOCK_BYTES]));
     }
     part
-}
-
-/// Reads a range, and tries once more after an error, since it may be transient.
-pub async fn read_with_retry(
-    disk: &Disk,
-    file: FileId,
-    position: u64,
-    len: u64,
-) -> Result<Vec<u8>, DiskError> {
-    match disk.read(file, position, len as usize).await {
-        Err(_) => disk.read(file, position, len as usize).await,
-        read => read,
-    }
 }

@@ -11,16 +11,14 @@ impl Log {
     /// Starts copying the log to another data directory, which has no files of this lane. `epoch` is the lane's current
     /// epoch. [`Self::allow_copy`] sets the pace.
     pub fn begin_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
-        let copy = DiskCopy::new(to, epoch, &mut self.common, io);
-        self.start_copy(io, copy);
+        self.start_copy(io, DiskCopy::new(to, epoch));
     }
 
     /// Like [`Self::begin_copy`], but for a failed log, so it copies no entries. The log in the target directory starts
     /// up as if it had lost its files.
     pub fn begin_empty_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
         assert!(self.common.failure.is_some());
-        let copy = DiskCopy::new(to, epoch, &mut self.common, io).without_entries();
-        self.start_copy(io, copy);
+        self.start_copy(io, DiskCopy::new(to, epoch).without_entries());
     }
 
     fn start_copy(&mut self, io: &mut Io<'_>, copy: DiskCopy) {

@@ -103,7 +103,10 @@ impl VoteFile {
         let State::Open(file, stored) = self.state else {
             // The file has failed or is closing. Dropping the vote is safe, because a vote is only promised once it is
             // stored.
-            return assert!(!matches!(self.state, State::Busy(_)), "one vote at a time");
+            return assert!(
+                matches!(self.state, State::Closed | State::Closing(_)),
+                "file is not ready"
+            );
         };
         let identity = self.identity;
         let record = VoteRecord { number: stored.number + 1, vote };
@@ -157,11 +160,7 @@ impl Identity {
             opened => opened?,
         };
 
-        // A read error may be transient, so try once more before treating the vote as lost.
-        let mut bytes = disk.read(file, 0, VOTE_BYTES).await;
-        if bytes.is_err() {
-            bytes = disk.read(file, 0, VOTE_BYTES).await;
-        }
+        let bytes = disk.read(file, 0, VOTE_BYTES as u64, 2).await;
         match bytes.ok().and_then(|bytes| VoteRecord::decode(self.lane, self.incarnation, &bytes)) {
             Some(found) => Ok((State::Open(file, found), VoteEvent::Loaded { vote: found.vote })),
             None => close(disk, file, VoteEvent::Unreadable).await,
