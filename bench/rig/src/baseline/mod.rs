@@ -6,11 +6,11 @@
 //! receives batches, validates them, copies them once, writes them in groups and acknowledges them. It has no topics,
 //! offsets, limits, retention or recovery, so the ratio shows what those cost.
 
-mod commit;
 pub mod disk;
 pub mod echo;
 mod ring;
 mod server;
+mod write_groups;
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -18,9 +18,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
-pub use commit::Mode;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_tuning::IoBackend;
+pub use write_groups::Mode;
 
 use crate::brokers::{all_cores, io};
 use crate::latency::Latencies;

@@ -9,8 +9,8 @@ use anyhow::{Result, ensure};
 use corelog_protocol::Durability;
 use corelog_protocol::frame::FrameKind;
 
-use super::commit::{Commits, RECEIVE_BYTES, Request};
 use super::ring::{Order, Ring};
+use super::write_groups::{RECEIVE_BYTES, Request, WriteGroups};
 use super::{Mode, Options};
 use crate::load::wire;
 
@@ -29,7 +29,7 @@ pub fn serve(
     let mut server = Server {
         mode,
         ring: Ring::new(options.backend, file)?,
-        commits: Commits::new(options.file_bytes),
+        groups: WriteGroups::new(options.file_bytes),
         connections: Vec::new(),
         readable: VecDeque::new(),
         acks: Vec::new(),
@@ -69,7 +69,7 @@ struct Connection<'a> {
 struct Server<'a> {
     mode: Mode,
     ring: Ring<'a>,
-    commits: Commits,
+    groups: WriteGroups,
     connections: Vec<Connection<'a>>,
     /// Connections with bytes to read. They wait here while the open write group is full.
     readable: VecDeque<usize>,
@@ -85,15 +85,15 @@ impl Server<'_> {
             for order in complete.drain(..) {
                 self.on_complete(order)?;
             }
-            while let Some(requests) = self.commits.pop_complete() {
+            while let Some(requests) = self.groups.pop_complete() {
                 self.acknowledge(requests)?;
             }
-            while !self.commits.is_full()
+            while !self.groups.is_full()
                 && let Some(connection) = self.readable.pop_front()
             {
                 self.receive(connection)?;
             }
-            if let Some(write) = self.commits.close() {
+            if let Some(write) = self.groups.close() {
                 self.ring.push(write)?;
             }
         }
@@ -104,14 +104,14 @@ impl Server<'_> {
         match order {
             Order::Poll { connection, .. } => self.readable.push_back(connection),
             Order::Write { commit, buffer, .. } => {
-                self.commits.reuse(buffer);
+                self.groups.reuse(buffer);
                 if self.mode == Mode::Durable {
                     self.ring.push(Order::Flush { commit })?;
                 } else {
-                    self.commits.complete(commit);
+                    self.groups.complete(commit);
                 }
             }
-            Order::Flush { commit } => self.commits.complete(commit),
+            Order::Flush { commit } => self.groups.complete(commit),
         }
         Ok(())
     }
@@ -130,7 +130,7 @@ impl Server<'_> {
         while let Some(frame) = wire::frame(&received[at..*filled])? {
             ensure!(frame.kind == FrameKind::Produce, "the load sent {:?}", frame.kind);
             ensure!(wire::batch_is_intact(frame.payload), "the load sent a corrupt batch");
-            self.commits
+            self.groups
                 .append(Request { connection, correlation: frame.correlation }, frame.payload);
             at += frame.bytes;
         }
@@ -138,7 +138,7 @@ impl Server<'_> {
         *filled -= at;
 
         if self.mode == Mode::Memory {
-            let requests = self.commits.clear_open();
+            let requests = self.groups.clear_open();
             self.acknowledge(requests)?;
         }
         Ok(())

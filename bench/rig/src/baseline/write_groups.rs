@@ -52,7 +52,7 @@ struct InFlight {
 }
 
 /// The log of the bare loop. It makes no system calls.
-pub struct Commits {
+pub struct WriteGroups {
     /// The open write group. Its first `filled` bytes hold the batches of `requests`.
     open: Buffer,
     filled: usize,
@@ -65,7 +65,7 @@ pub struct Commits {
     file_bytes: u64,
 }
 
-impl Commits {
+impl WriteGroups {
     pub fn new(file_bytes: u64) -> Self {
         Self {
             open: Buffer::new(BUFFER_BYTES),
