@@ -12,7 +12,8 @@ fn main() {
     let commit = git(&["rev-parse", "--short=12", "HEAD"]);
     println!("cargo::rustc-env=CORELOG_COMMIT={}", commit.unwrap_or_else(|| "unknown".into()));
     for name in ["HEAD", "logs/HEAD"] {
-        // A repository may have no reflog, and cargo would rebuild the bench every time if it watched a missing file.
+        // A repository may have no reflog. Watch only files that exist, because a missing file would make cargo rebuild
+        // the bench every time.
         if let Some(path) = git(&["rev-parse", "--git-path", name])
             && Path::new(&path).exists()
         {

@@ -32,7 +32,8 @@ struct Arguments {
 enum Command {
     #[command(flatten)]
     Harness(harness::Command),
-    /// Measure durable record latency against the baseline, kill brokers under load, and prove that nothing is lost
+    /// Compare the latency of durable records with the baseline, kill brokers under load, and prove that nothing is
+    /// lost
     Demo(OnDisk<demo::Arguments>),
     /// Measure the baseline: the least that a broker of this kind could cost on this machine
     #[command(alias = "floor")]

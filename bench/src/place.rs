@@ -25,8 +25,8 @@ impl<A: Args> OnDisk<A> {
     }
 }
 
-/// Creates a folder in `wanted`. By default, uses the first of these that is on a real file system: `target/`, the
-/// working directory, the system's temporary folder, `/var/tmp`.
+/// Creates a folder in `wanted`. The default is the first of the following locations that is on a real file system:
+/// `target/`, the working directory, the system's temporary folder, `/var/tmp`.
 pub fn temporary_folder(wanted: Option<&Path>) -> Result<TempDir> {
     if let Some(wanted) = wanted {
         fs::create_dir_all(wanted)?;

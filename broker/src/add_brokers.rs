@@ -1,5 +1,5 @@
-//! `corelogd add-brokers`: writes the files that additional brokers need to join this one. Works offline, like
-//! `init.rs`.
+//! `corelogd add-brokers`: writes the files that additional brokers need in order to join this broker. Works offline,
+//! like `init.rs`.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -19,8 +19,8 @@ pub struct Request<'a> {
     pub config: &'a Path,
     /// The existing broker's data directories, if its configuration does not name them.
     pub data: &'a [PathBuf],
-    /// The address at which the other brokers reach the existing broker. Needed only while that broker is not part of a
-    /// cluster.
+    /// The address at which the other brokers reach the existing broker. Needed only if the existing broker is not part
+    /// of a cluster yet.
     pub address: Option<&'a str>,
     /// Each new broker as `HOST` or `HOST:PORT`, optionally prefixed with `NUMBER@`.
     pub hosts: &'a [String],
@@ -33,7 +33,7 @@ pub struct Request<'a> {
 pub struct NewBroker {
     pub number: u32,
     pub address: String,
-    /// The folder with the new broker's configuration, and with the cluster key if there is one.
+    /// The folder that holds the new broker's configuration and, if there is one, the cluster key.
     pub folder: PathBuf,
     config_text: String,
 }
@@ -165,7 +165,8 @@ fn own_address(request: &Request<'_>, config: &Config) -> Result<String, ConfigE
     }
 }
 
-/// Turns a standalone broker's configuration into that of broker 1 of the cluster that its data belongs to.
+/// Converts a standalone broker's configuration into a cluster configuration. The broker becomes broker 1 of the
+/// cluster that its data belongs to.
 fn with_first_broker(text: &str, config: &Config, address: &str) -> Result<String, StartError> {
     let data = config.data.first().map_or(Path::new(""), PathBuf::as_path);
     let id = cluster_of(data)?.ok_or_else(|| {
@@ -203,7 +204,8 @@ fn numbered(host: &str, brokers: &[(u32, String)]) -> Result<(u32, String), Conf
     }
 }
 
-/// A new broker's configuration, which is the existing broker's without the host-specific settings.
+/// Builds a new broker's configuration by copying the existing broker's configuration and omitting the host-specific
+/// settings.
 fn joining_text(text: &str, config: &Config, number: u32, address: &str, folder: &Path) -> String {
     let listen = listen_for(address);
     let mut text = with_settings(text, "", &[("listen", quoted(listen)), ("listeners", None)]);

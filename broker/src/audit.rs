@@ -1,7 +1,7 @@
 //! The audit log writer: a thread that writes each line as JSON to the broker's log and to the `__audit` topic.
 //!
-//! It writes to the topic as an ordinary producer, using the cluster key. It never waits for the topic, so the broker's
-//! log gets the lines even without a quorum or with a full disk. `corelog_driver::audit` collects the lines.
+//! It writes to the topic as an ordinary producer, using the cluster key. It never waits for the topic, so the lines
+//! reach the broker's log even if there is no quorum or the disk is full. `corelog_driver::audit` collects the lines.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -25,7 +25,8 @@ use crate::own_client;
 const INTERVAL: Duration = Duration::from_millis(100);
 /// Backoff after a line could not be written to the topic.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// How long a broker waits for the topic at shutdown, and the polling interval while it waits.
+/// The first value is how long a broker waits for the topic at shutdown. The second is the polling interval during that
+/// wait.
 const STOP_TIME_MAX: Duration = Duration::from_secs(1);
 const STOP_INTERVAL: Duration = Duration::from_millis(2);
 const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
@@ -40,7 +41,7 @@ pub struct AuditWriter {
 }
 
 impl AuditWriter {
-    /// `address` is the broker's bound address for clients.
+    /// `address` is the address on which the broker listens for clients.
     pub fn start(
         broker: BrokerId,
         address: SocketAddr,
@@ -81,8 +82,8 @@ impl Drop for AuditWriter {
 }
 
 fn run(mut store: Store, finish_requests: &Receiver<Sender<()>>) {
-    // If the key was changed while the broker was stopped, this audit line reveals the change through a different
-    // fingerprint.
+    // If the key was changed while the broker was stopped, this audit line shows a different fingerprint and so reveals
+    // the change.
     let mut audited_key_version = store.audit_key("load cluster key");
 
     let mut window_start = Instant::now();
@@ -124,7 +125,7 @@ fn write_to_log(broker: BrokerId, log: &AuditLog, ends_window: bool) -> Vec<Audi
     lines
 }
 
-/// The lines on their way to the topic.
+/// The lines that are still to be written to the topic.
 struct Store {
     broker: BrokerId,
     address: SocketAddr,
@@ -132,8 +133,8 @@ struct Store {
     log: Arc<AuditLog>,
     waiting: LineQueue,
     in_flight: Vec<(AuditLine, Delivery)>,
-    /// The client that writes to the topic. `None` until the first line, after a failure, and after a change of the
-    /// cluster key.
+    /// The client that writes to the topic. `None` before the first line, and reset to `None` after a failure or a
+    /// change of the cluster key.
     client: Option<Client>,
     /// The version of the cluster key at the last check. The client's certificate is at least as new.
     key_version: u64,
@@ -155,14 +156,15 @@ impl Store {
         self.log.count_unstored(dropped);
     }
 
-    /// Sends the next lines once the previous ones have their results. Never blocks.
+    /// Sends the next lines once the results of the previous lines have arrived. Never blocks.
     fn advance(&mut self) {
         if !self.in_flight.iter().all(|(_, delivery)| delivery.is_done()) {
             return;
         }
         for (line, delivery) in std::mem::take(&mut self.in_flight) {
             if let Err(error) = delivery.wait() {
-                // After an unknown outcome, the topic may get the line twice, which is better than losing it.
+                // If the outcome is unknown, resending may write the line to the topic twice. A duplicate is better
+                // than a lost line.
                 self.add([line]);
                 // A new client gets a new certificate, which helps after a key rotation.
                 let is_disk_full = matches!(&error, Error::Refused(refusal) if refusal.code == ErrorCode::StorageFull);

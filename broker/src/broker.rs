@@ -23,8 +23,8 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Starts a broker and returns when all its shards have recovered and accept connections. Waits while the broker's
-    /// own host name does not resolve.
+    /// Starts a broker and returns when all its shards have recovered and accept connections. If the broker's own host
+    /// name does not resolve, waits until it does.
     ///
     /// # Errors
     /// If the host, the configuration or a data directory prevents startup. Nothing is left running in that case.

@@ -27,7 +27,7 @@ pub struct LocalCluster {
     /// The shared Kafka listener settings, and the number of ports that they assign to each broker.
     kafka: KafkaSettings,
     kafka_ports: usize,
-    /// Whether the settings specify no memory budget, in which case the brokers share one broker's default.
+    /// True if the settings specify no memory budget. The brokers then share the default budget of a single broker.
     has_default_budget: bool,
     admin_profile: Option<Profile>,
     reserved_ports: ReservedPorts,
@@ -36,9 +36,9 @@ pub struct LocalCluster {
 impl LocalCluster {
     /// Starts `count` brokers with their data in `folder/1`, `folder/2` and so on. Existing data is reused.
     ///
-    /// `settings` holds the common settings; addresses, directories and `[cluster]` are filled in. With port 0 the
-    /// kernel chooses the ports; otherwise they are `listen`, the next port, and so on. The same holds for
-    /// `kafka.listen`.
+    /// `settings` holds the common settings; addresses, directories and `[cluster]` are filled in. If the port in
+    /// `listen` is 0, the kernel chooses the ports. Otherwise the brokers use consecutive ports, starting with that
+    /// one. The same holds for `kafka.listen`.
     ///
     /// # Errors
     /// Same as [`Broker::start`], or if `count` is not 1 to [`LOCAL_BROKERS_MAX`].
@@ -83,8 +83,8 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Like [`Self::start`], but `adjust` changes the settings of each broker, for example its rack. It receives the
-    /// broker's zero-based index.
+    /// Like [`Self::start`], but `adjust` changes the settings of each broker, for example its rack. `adjust` receives
+    /// the broker's zero-based index.
     ///
     /// # Errors
     /// Same as [`Self::start`].
@@ -161,8 +161,8 @@ impl LocalCluster {
         Ok(cluster)
     }
 
-    /// Adds a new broker to the running cluster and returns its index. Its broker number is the index plus one, and has
-    /// never been used before.
+    /// Adds a new broker to the running cluster and returns its index. The new broker's number is the index plus one,
+    /// and has never been used before.
     ///
     /// # Errors
     /// Same as [`Broker::start`], or if the cluster already has [`LOCAL_BROKERS_MAX`] brokers.
@@ -250,7 +250,7 @@ impl LocalCluster {
         self.configs.iter().map(|config| config.listen).collect()
     }
 
-    /// Bootstrap addresses for Kafka clients: the first node of each broker that listens for them.
+    /// Bootstrap addresses for Kafka clients. The list has the first node of each broker that serves Kafka clients.
     pub fn kafka_addresses(&self) -> Vec<SocketAddr> {
         let address = |config: &Config| match config.kafka.listen {
             Listen::At(address) => Some(address),
@@ -285,7 +285,7 @@ fn check_folder(folder: &Path, count: usize) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The addresses to put in a profile. A wildcard address is replaced by loopback.
+/// The addresses to write into a profile. A wildcard address is replaced by loopback.
 fn dialable(addresses: Vec<SocketAddr>) -> Vec<String> {
     let text = |address: SocketAddr| match address.ip().is_unspecified() {
         true => format!("localhost:{}", address.port()),

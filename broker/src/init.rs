@@ -23,8 +23,8 @@ pub const CONFIG_FILE: &str = "corelogd.toml";
 
 const FIRST_ADMIN: &str = "admin";
 
-/// Writes the configuration and the key of a new cluster into `folder`, and the first admin's `profile`. Each of the `hosts`
-/// is a name or an IP address, with or without a port. Returns the configuration.
+/// Writes a new cluster's configuration and key into `folder`, and writes the first admin's profile to `profile`. Each
+/// of the `hosts` is a name or an IP address, with or without a port. Returns the configuration.
 ///
 /// # Errors
 /// If a host is malformed, or one of the files exists or cannot be written.
@@ -46,7 +46,8 @@ pub fn new_cluster(hosts: &[String], folder: &Path, profile: &Path) -> Result<Co
 pub fn secure_existing(file: &Path, profile: &Path) -> Result<(), StartError> {
     let failed = |error| StartError::Directory { path: file.to_owned(), action: "read", error };
     let folder = file.parent().unwrap_or(Path::new(""));
-    // A broker may have been running without a configuration file. A missing folder is more likely a mistake.
+    // A missing file is acceptable, because a broker may have been running without one. A missing folder is more likely
+    // a mistake.
     let is_new = !file.exists() && folder.join(".").exists();
     let text = if is_new { String::new() } else { fs::read_to_string(file).map_err(failed)? };
     let mut config = Config::parse(&text)?;
@@ -90,7 +91,7 @@ pub fn rotate_key(file: &Path, profiles: &[PathBuf]) -> Result<RotationStep, Sta
     Ok(step)
 }
 
-/// Writes the CAs that the key in `file` trusts into `profiles`, without changing the key.
+/// Copies the trusted CAs from the key in `file` into `profiles`. Does not change the key.
 ///
 /// # Errors
 /// Same as [`rotate_key`].
@@ -106,7 +107,7 @@ fn write_authorities(key: &ClusterKey, profiles: &[PathBuf]) -> Result<(), Start
     profiles.iter().zip(&updated).try_for_each(|(path, profile)| save_profile(path, profile))
 }
 
-/// Writes a new key into `folder`, and the profile of its first admin with the addresses of `config`.
+/// Writes a new key into `folder`. Also writes the first admin's profile, using the addresses in `config`.
 pub(crate) fn create_key(folder: &Path, profile: &Path, config: &Config) -> Result<(), StartError> {
     let password = SecretString::from(URL_SAFE_NO_PAD.encode(random_bytes::<24>()));
     let key = ClusterKey::generate(FIRST_ADMIN, &password)?;
@@ -231,9 +232,9 @@ fn with_key(text: &str) -> String {
     with_settings(text, "security", &[("key", Some(format!("\"{KEY_FILE}\""))), ("insecure", None)])
 }
 
-/// Returns the text of a configuration with these values set in a table, or before the first table if `table` is empty.
-/// `None` removes a setting, and comments are preserved. The caller must parse the result, because a multi-line value
-/// is not replaced.
+/// Sets these values in `table`, and returns the new configuration text. If `table` is empty, the values go before the
+/// first table. `None` removes a setting, and comments are preserved. The caller must parse the result, because a
+/// multi-line value is not replaced.
 pub(crate) fn with_settings(
     text: &str,
     table: &str,

@@ -1,4 +1,4 @@
-//! Settings for the clients that a broker uses to reach its own cluster, for the admin port and the audit log.
+//! Settings for the clients through which the admin port and the audit log reach the broker's own cluster.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

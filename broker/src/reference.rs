@@ -5,7 +5,7 @@ use corelog_driver::config::DOCUMENTED;
 use corelog_manual::reference::{assert_part, prose, table};
 use corelog_protocol::message::NoEffect;
 
-/// The driver's tests keep `corelogd.toml` complete, and equal to the defaults.
+/// The driver's tests check that `corelogd.toml` is complete and matches the defaults.
 #[test]
 fn reference_of_settings_is_current() {
     let (mut text, mut prefix, mut comment) = (String::new(), String::new(), String::new());

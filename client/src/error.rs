@@ -54,7 +54,7 @@ pub enum Error {
     #[error("partition {partition} of topic {topic:?} is not assigned to this member")]
     NotAssigned { topic: Arc<str>, partition: u32 },
     /// A record from a group was dropped before it was [done](crate::group::Received::done). The partition is not
-    /// committed beyond it, so the next owner gets the record again.
+    /// committed beyond that record, so the next owner gets the record again.
     /// [`rewind_to_committed`](crate::group::Membership::rewind_to_committed) returns the record to this member.
     #[error(
         "offset {offset} in partition {partition} of topic {topic:?} was dropped without `done()`, so commits stop there: \
@@ -95,13 +95,13 @@ pub enum Error {
     /// No broker could be reached within the deadline. A consumer keeps trying, and resumes automatically.
     #[error("{0}")]
     Unreachable(Unreachable),
-    /// The deadline passed while no responding broker was in contact with a majority of the cluster. If `sent` is true,
-    /// the record or change had already been sent, so it may still take effect. `tried` lists the brokers that did not
-    /// respond.
+    /// The deadline passed, and none of the responding brokers was in contact with a majority of the cluster. If `sent`
+    /// is true, the record or change had already been sent, so it may still take effect. `tried` lists the brokers that
+    /// did not respond.
     #[error("{}", quorum_lost(*.sent, .tried))]
     QuorumLost { sent: bool, tried: Unreachable },
     /// TLS failed before any broker had accepted the client: one side does not accept the other's certificate, or the
-    /// address does not speak TLS. A broker that failed the verification has not received any credentials or records.
+    /// address does not speak TLS. The client sends no credentials or records to a broker that fails verification.
     #[error("TLS with {address} failed: {cause}")]
     Tls { address: SocketAddr, cause: Box<str> },
     /// The client has abandoned its login, because it has no usable token, or because the broker has not proved that it
@@ -146,16 +146,16 @@ pub enum Error {
     /// A fetched entry has a wrong checksum or an invalid structure.
     #[error("the entry at offset {expected} is corrupt: {reason}")]
     CorruptEntry { expected: Offset, reason: &'static str },
-    /// A fetched batch has the right checksum, but cannot be decompressed: its producer built it that way. Reads may
-    /// continue at `end`.
+    /// A fetched batch has the right checksum, but cannot be decompressed, because its producer built it incorrectly.
+    /// Reads may continue at `end`.
     #[error("the batch with offsets {first}..{end} cannot be decompressed: {fault}")]
     Unpack { first: Offset, end: Offset, fault: PackFault },
     /// A fetched entry repeats offsets that were read before. Holes in the offsets are not an error, because compaction
     /// leaves them.
     #[error("the fetched data repeats offsets: expected offset {expected}, found {found}")]
     NotDense { expected: Offset, found: Offset },
-    /// A callback or a `tracing` subscriber tried to wait for its own client, which needs that thread to make progress.
-    /// Records and requests in flight are not canceled, so their outcome is unknown.
+    /// A callback or a `tracing` subscriber tried to wait for its own client, but the client cannot make progress while
+    /// that thread is blocked. Records and requests in flight are not canceled, so their outcome is unknown.
     #[error("a callback or log subscriber cannot wait for its own client: wait on another thread")]
     WouldDeadlock,
     /// Records have failed, and the application has not received their results. Only `flush` and `close` return this.
@@ -254,7 +254,8 @@ impl Error {
         }
     }
 
-    /// Whether a request that the client has built, and that is safe to retry, may succeed later.
+    /// Whether a retry may succeed later. Assumes that the client has built the request itself, and that the request is
+    /// safe to retry.
     pub(crate) fn is_temporary(&self) -> bool {
         // Two refusals are temporary here. The client builds only valid requests, so a malformed request was damaged in
         // transit. And if the broker was removed, other brokers now lead its lanes.
@@ -264,8 +265,8 @@ impl Error {
     }
 }
 
-/// Reports records that may be lost, when there is no call left that could return an error. Writes to stderr if the
-/// application does not log errors.
+/// Reports that records may have been lost. Used when no call is left that could return an error. Writes to stderr if
+/// the application does not log errors.
 pub(crate) fn report_at_drop(loss: impl std::fmt::Display) {
     if tracing::enabled!(tracing::Level::ERROR) {
         tracing::error!(%loss, "a client was dropped without `close`");

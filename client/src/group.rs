@@ -15,8 +15,9 @@ pub use crate::thread::{
 };
 
 /// Returns the name of a group's kind, given its [`GroupSummary::protocol_type`]. In an `incremental` group, the
-/// coordinator assigns the partitions. A group that uses Kafka's classic protocol is named after its type, such as
-/// `classic:connect`. The members of a `share` group are Kafka clients that work on the queues with the group's name.
+/// coordinator assigns the partitions. A group that uses Kafka's classic protocol is named after its protocol type,
+/// such as `classic:connect`. The members of a `share` group are Kafka clients that work on the queues named after the
+/// group.
 #[must_use]
 pub fn kind_name(protocol_type: &str) -> String {
     match protocol_type {

@@ -4,11 +4,12 @@
 #![doc = include_str!("../README.md")]
 //! # How it works
 //!
-//! All decisions are made in the engine: partitioning, batching, retries, and which broker replies to trust. It is a
-//! plain state machine without sockets or a clock. The driver in `thread/` provides both. A thread that sends a record
-//! steps the engine and writes to the socket itself. An IO thread reads, keeps the timers and completes deliveries. On
-//! Linux, a thread that blocks waiting for a reply does the reading itself while it waits, which saves a wake-up.
-//! Delivery callbacks keep all reads on the IO thread. A [`PolledProducer`] drives the same engine without any thread.
+//! All decisions are made in the engine: partitioning, batching, retries, and which broker replies to trust. The engine
+//! is a plain state machine without sockets or a clock. The driver in `thread/` provides both. A thread that sends a
+//! record steps the engine and writes to the socket itself. An IO thread reads, keeps the timers and completes
+//! deliveries. On Linux, a thread that blocks waiting for a reply does the reading itself while it waits, which saves a
+//! wake-up. If delivery callbacks are in use, all reads stay on the IO thread. A [`PolledProducer`] drives the same
+//! engine without any thread.
 //!
 //! Before the first record of a topic is sent, the client asks shard 0 of a broker where the topic's partitions are.
 //! From then on each record goes over the connection to the shard that leads its partition. There is one connection per

@@ -19,13 +19,15 @@ use crate::{Connection, Error, Metrics, Record, Report, net};
 /// Maximum number of sockets that one system call reports as ready.
 const EVENTS_MAX: usize = 64;
 
-/// A producer for pinned threads and event loops. It starts no thread, and shares no lock with one.
+/// A producer for pinned threads and event loops. It starts no thread, and shares no lock with any other thread.
 ///
-/// It has the guarantees of [`Producer`](crate::Producer), with TLS and logins, but makes progress only during calls to
-/// it. Call [`poll`](Self::poll) continuously, or whenever the producer's file descriptor is readable or its
-/// [`timeout`](Self::timeout) has passed. Each record has a tag of your choice, which is returned with its result.
+/// It offers the same guarantees as [`Producer`](crate::Producer), and supports TLS and logins. However, it makes
+/// progress only while one of its methods is running. Call [`poll`](Self::poll) continuously, or whenever the
+/// producer's file descriptor is readable or its [`timeout`](Self::timeout) has passed. Each record has a tag of your
+/// choice, which is returned with the record's result.
 ///
-/// Once its buffers have grown, a record costs no allocation. With TLS, rustls allocates for each write and read.
+/// Once the producer's buffers have grown, sending a record needs no allocation. With TLS, rustls allocates for each
+/// write and read.
 ///
 /// ```no_run
 /// use corelog::{Builder, Record};
@@ -114,7 +116,7 @@ impl PolledProducer {
         Ok(())
     }
 
-    /// Accepts a record, and writes it to the socket unless it has to wait for earlier records. Never blocks.
+    /// Accepts a record, and writes it to the socket unless the record has to wait for earlier records. Never blocks.
     ///
     /// # Errors
     /// If the record was not accepted, in which case no result follows. After [`Error::Full`], poll and try again.
@@ -133,8 +135,8 @@ impl PolledProducer {
     /// blocks. Afterwards the descriptor is not readable, so an edge-triggered loop may wait for it.
     ///
     /// # Errors
-    /// Only if the operating system cannot poll the sockets. An outage is not an error here, but fails records at their
-    /// deadlines.
+    /// Only if the operating system cannot poll the sockets. An outage is not an error here, but it causes records to
+    /// fail at their deadlines.
     pub fn poll(&mut self, on_result: impl FnMut(u64, Result<&Report, &Error>)) -> io::Result<()> {
         self.wait(Duration::ZERO, on_result)
     }
@@ -154,8 +156,8 @@ impl PolledProducer {
         worked
     }
 
-    /// Time after which [`poll`](Self::poll) has work even if the descriptor does not become readable, or None if no
-    /// timer is set. Each send and each poll may change it.
+    /// Time until [`poll`](Self::poll) must be called even if the descriptor does not become readable. None if no timer
+    /// is set. Each send and each poll may change this time.
     #[must_use]
     pub fn timeout(&self) -> Option<Duration> {
         if !self.driven.results.is_empty() {
@@ -189,8 +191,8 @@ impl PolledProducer {
         self.finish(self.close_timeout, &mut on_result);
     }
 
-    /// Blocks until every record has a result, for at most `timeout`, and then fails the remaining records. All results
-    /// are passed to `on_result`.
+    /// Blocks until every record has a result or `timeout` has passed, and then fails the remaining records. All
+    /// results are passed to `on_result`.
     pub fn close_within(
         mut self,
         timeout: Duration,
@@ -226,7 +228,7 @@ impl PolledProducer {
             }
         }
 
-        // Timers run after the reads, so that a reply that has already arrived wins over its deadline.
+        // Timers run after the reads, so that a request does not time out if its reply has already arrived.
         if self.driven.engine.next_wake().is_some_and(|at| at <= self.driven.clock.monotonic()) {
             self.driven.step(|links| links.report(Event::Timer));
         }
@@ -287,8 +289,8 @@ impl Driven {
     }
 }
 
-/// A single descriptor stands for all connections, and never changes. It is readable when [`PolledProducer::poll`] has
-/// work.
+/// A single descriptor represents all connections, and never changes. It is readable when [`PolledProducer::poll`] has
+/// work to do.
 #[cfg(unix)]
 impl std::os::fd::AsFd for PolledProducer {
     fn as_fd(&self) -> std::os::fd::BorrowedFd<'_> {

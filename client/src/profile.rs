@@ -51,7 +51,7 @@ struct Origin {
 pub struct Tls {
     /// Certificates of the CAs that may sign broker certificates. The system's CAs are not trusted.
     pub authorities_pem: String,
-    /// The name that every broker's certificate must have, regardless of its address.
+    /// The name that every broker's certificate must have, regardless of the broker's address.
     pub server_name: String,
     /// The client's own certificate, for mutual TLS.
     pub certificate: Option<ClientCertificate>,
@@ -82,8 +82,8 @@ pub enum Login {
     },
     /// A JSON Web Token. The client cannot log in after the token has expired. Needs TLS.
     Token(SecretString),
-    /// A file with a JSON Web Token, which another program renews. The client reads it for each connection, and before
-    /// a session expires. Needs TLS.
+    /// A file with a JSON Web Token, which another program keeps renewing. The client reads the file for each
+    /// connection, and before a session expires. Needs TLS.
     TokenFile(PathBuf),
 }
 
@@ -202,8 +202,8 @@ impl Profile {
         self.origin.as_ref().map(|origin| read_file(&origin.path)).transpose()
     }
 
-    /// Returns this profile with the TLS settings and login from a newer version of its file, or None if they are
-    /// unchanged.
+    /// Returns a copy of this profile, updated with the TLS settings and login from a newer version of its file.
+    /// Returns None if neither has changed.
     pub(crate) fn updated_from(&self, text: &SecretString) -> Result<Option<Self>, ProfileError> {
         let Some(origin) = &self.origin else { return Ok(None) };
         let newer = parse_file(&origin.path, text)?;
@@ -224,7 +224,8 @@ impl Profile {
         Ok((!is_same(updated.to_toml(), self.to_toml())).then_some(updated))
     }
 
-    /// Returns a warning if every user of this host may read a secret of this profile, which was loaded from `path`.
+    /// Returns a warning if one of this profile's secrets is readable by every user of this host. `path` is the file
+    /// from which the profile was loaded.
     ///
     /// Such a profile still works, since Kubernetes mounts a Secret with mode 0644 by default.
     #[must_use]
@@ -247,7 +248,8 @@ impl Profile {
     /// Parses a profile.
     ///
     /// # Errors
-    /// If the text is empty or not TOML, a key is unknown or lacks its counterpart, or a value has the wrong type.
+    /// If the text is empty or not TOML, if a key is unknown or lacks its counterpart, or if a value has the wrong
+    /// type.
     pub fn from_toml(text: &str) -> Result<Self, ProfileError> {
         parse(text).map_err(|problem| ProfileError { path: None, problem })
     }
@@ -284,8 +286,8 @@ impl Profile {
         text.into()
     }
 
-    /// Writes the profile into a new file that only its owner can read.
-    /// On Windows the file inherits the permissions of its folder instead.
+    /// Writes the profile into a new file that only the file's owner can read. On Windows the file inherits the
+    /// permissions of its folder instead.
     ///
     /// # Errors
     /// If the file exists, or cannot be written.

@@ -18,7 +18,7 @@ pub use crate::thread::{
     Completion, DeadLetters, Job, JobResult, JobRunner, QueueStart, QueueWorker, Redriven,
 };
 
-/// The time before which no queue delivers a record. It is sent as a record header.
+/// The earliest time at which a queue may deliver a record. It is sent as a record header.
 ///
 /// ```
 /// # use corelog::Record;

@@ -35,7 +35,7 @@ pub struct Record<'a> {
     pub stages: bool,
     /// When work queues may deliver the record. None means after the queue's own delay.
     pub due: Option<Due>,
-    /// Time from the send until the record's result. None means the client's delivery timeout.
+    /// Maximum time from sending the record until its result is known. None means the client's delivery timeout.
     pub deadline: Option<Duration>,
 }
 
@@ -64,7 +64,7 @@ impl<'a> Record<'a> {
         self
     }
 
-    /// Sets the key, which chooses the partition unless one is [set](Self::partition).
+    /// Sets the key, which determines the partition unless a partition is [set](Self::partition) explicitly.
     #[must_use]
     pub fn key<B: AsRef<[u8]> + ?Sized>(mut self, key: &'a B) -> Self {
         self.key = Some(key.as_ref());
@@ -109,7 +109,8 @@ impl<'a> Record<'a> {
         self
     }
 
-    /// Sets a deadline for the record's result, measured from the send, that replaces the client's delivery timeout.
+    /// Sets a deadline for the record's result. The deadline is measured from the send, and replaces the client's
+    /// delivery timeout.
     ///
     /// | result | meaning |
     /// | --- | --- |
@@ -147,7 +148,7 @@ impl<'a> Record<'a> {
         self
     }
 
-    /// Requests the time spent in each stage at the broker, which the delivery report then contains.
+    /// Asks the broker to report the time spent in each stage. The times appear in the delivery report.
     #[must_use]
     pub const fn stages(mut self) -> Self {
         self.stages = true;

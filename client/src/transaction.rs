@@ -8,7 +8,8 @@
 //! On a busy lane, each of these fsyncs may have to wait for one that is already in flight.
 //!
 //! Consumers skip aborted records, and wait for open transactions, unless their [`Isolation`](crate::Isolation) says
-//! otherwise. A commit becomes visible in different lanes at different moments, shortly after it has returned.
+//! otherwise. A commit becomes visible in different lanes at different moments, shortly after the commit call has
+//! returned.
 
 pub use corelog_protocol::ids::ProducerId;
 use corelog_protocol::message::BESIDE_CONFIG;
@@ -22,8 +23,8 @@ pub use crate::thread::transaction::{
     AtomicWrite, PendingCommit, Transaction, TransactionError, TransactionalProducer,
 };
 
-/// Returns the config that creates a topic in the lanes of another one. Partitions with the same number then share a
-/// lane, so one [`AtomicWrite`] can reach both.
+/// Returns the config that creates a topic in the same lanes as another topic. Partitions with the same number then
+/// share a lane, so one [`AtomicWrite`] can reach both.
 ///
 /// ```no_run
 /// # use corelog::{Builder, TopicSettings, transaction::beside};

@@ -2,7 +2,7 @@
 
 use crate::time::Nanos;
 
-/// Exponential backoff with an upper bound. The caller tracks its failure count or its latest delay, and adds any
+/// Exponential backoff with an upper bound. The caller tracks the failure count or the latest delay, and adds any
 /// jitter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Backoff {

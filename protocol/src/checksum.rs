@@ -75,7 +75,7 @@ fn append_short(crc: u32, bytes: &[u8]) -> u32 {
     !crc
 }
 
-/// Writes the checksum at the start of every entry body: the CRC32C of the remaining bytes, big-endian.
+/// Writes the checksum with which every entry body starts: the CRC32C of the remaining bytes, big-endian.
 ///
 /// # Panics
 /// If `body` has fewer than 4 bytes.

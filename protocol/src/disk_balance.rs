@@ -1,5 +1,6 @@
-//! Spreads one broker's replicas across its disks. Brokers use this to place new replicas and to relieve a full disk,
-//! and clients use it to plan a rebalance. Both follow the same rule, so that neither undoes the other's work.
+//! Spreads one broker's replicas across its disks. Brokers use this module to place new replicas and to relieve a full
+//! disk, and clients use the module to plan a rebalance. Both follow the same rule, so that neither undoes the other's
+//! work.
 //!
 //! Disks are compared by utilization: the fraction of a disk's capacity that its replicas occupy. Each replica counts
 //! as slightly larger than it is, so that empty replicas are spread out as well.
@@ -9,7 +10,7 @@ use crate::pool::PoolName;
 
 /// Added to the size of each replica when comparing utilization.
 const REPLICA_WEIGHT_BYTES: u64 = 64 << 20;
-/// Free space that a disk needs in addition to the size of a new replica, for its first segments.
+/// Free space that a disk needs for a new replica's first segments, in addition to the replica's size.
 const MARGIN_BYTES: u64 = 16 << 20;
 
 /// A working data directory with its replicas.
@@ -38,8 +39,8 @@ impl Disk {
         self.lacks(0) > 0
     }
 
-    /// Penalty for placing a lane of this pool on the disk. The pool's own disk is best, and another pool's disk is the
-    /// last resort.
+    /// Penalty for using this disk for a lane that belongs to this pool. The pool's own disk is best, and another
+    /// pool's disk is the last resort.
     fn mismatch(&self, pool: Option<PoolName>) -> u8 {
         match self.pool {
             own if own == pool => 0,
@@ -64,8 +65,8 @@ pub struct Disks(pub Vec<Disk>);
 
 impl Disks {
     /// Picks the disk for a new replica of this size. Disks are ranked first by how well they match the lane's pool,
-    /// then by whether the replica fits, and last by the lowest resulting utilization. Because the pool comes first, a
-    /// full disk never makes replicas spill into or out of a reserved disk.
+    /// then by whether the replica fits, and last by the resulting utilization, lowest first. Because the pool comes
+    /// first, a full disk never makes replicas spill into or out of a reserved disk.
     #[must_use]
     pub fn best_for(&self, pool: Option<PoolName>, bytes: u64) -> Option<&Disk> {
         self.0
@@ -79,7 +80,7 @@ impl Disks {
         self.0.iter().any(|other| other.mismatch(pool) < disk.mismatch(pool))
     }
 
-    /// The next move of a replica to its pool's disk, or off another pool's disk.
+    /// The next move that puts a replica on its pool's disk, or takes it off another pool's disk.
     #[must_use]
     pub fn next_move_for_pools(
         &self,

@@ -1,10 +1,12 @@
 //! Entry headers: the header before each entry of a lane, on disk and in fetch replies.
 //!
-//! The broker writes the header. The body after it holds the records as the producer sent them, never re-encoded. Each
-//! body starts with the CRC32C of its remaining bytes, and the header repeats this value, so header and body cannot be
-//! mixed up. Entries are aligned to 8 bytes: the next one starts after [`entry_bytes`]`(body_len)`.
+//! The broker writes the header. The body follows the header, and holds the records as the producer sent them, never
+//! re-encoded. Each body starts with the CRC32C of its remaining bytes, and the header repeats this value, so header
+//! and body cannot be mixed up. Entries are aligned to 8 bytes: the next entry starts after
+//! [`entry_bytes`]`(body_len)`.
 //!
-//! The header ends with the first 17 bytes of Kafka's record batch, and the body of a batch is the rest of it:
+//! The header ends with the first 17 bytes of Kafka's record batch. In a batch entry, the body is the rest of that
+//! record batch:
 //!
 //! ```text
 //! 0                   47                                          64
@@ -78,14 +80,14 @@ pub enum EntryKind {
     LogStart = 6,
     /// Snapshot of the lane's state before this entry. It is a local entry if its partition is [`LOCAL_PARTITION`].
     Checkpoint = 9,
-    /// An entry without content, written when a lane becomes idle in order to record the lane's durable LSN. It is a
-    /// local entry.
+    /// A local entry without content. It is written when a lane becomes idle, and records the lane's durable LSN.
     Padding = 10,
     /// A metadata change in the format that predates the Raft group. No longer read.
     Metadata = 11,
     /// A record of the metadata Raft group.
     Consensus = 12,
-    /// Stands for committed entries of one epoch that the cleaner has removed: see [`EntryHeader::gap`].
+    /// Stands for committed entries that the cleaner has removed. All those entries belong to one epoch. See
+    /// [`EntryHeader::gap`].
     Gap = 13,
     /// The lane's full state, written by its leader. It replaces the entries that earlier gaps stand for.
     LaneCheckpoint = 14,
@@ -317,8 +319,8 @@ impl EntryHeader {
     }
 
     /// Whether this is a local entry, which one replica wrote only for its own files. A local entry has no LSN of its
-    /// own, and carries that of the next entry. LSNs therefore agree across replicas, even though each replica starts
-    /// its segments at different entries.
+    /// own, and carries the next entry's LSN. LSNs therefore agree across replicas, even though each replica starts its
+    /// segments at different entries.
     #[inline]
     #[must_use]
     pub const fn is_local(&self) -> bool {
@@ -347,7 +349,7 @@ impl EntryHeader {
         self.lsn..self.next_lsn()
     }
 
-    /// Whether the entry comes before a read that starts at this LSN, so that the read skips it.
+    /// Whether a read that starts at this LSN skips the entry, because the entry comes earlier.
     #[inline]
     #[must_use]
     pub const fn is_before(&self, lsn: Lsn) -> bool {
@@ -378,7 +380,7 @@ pub struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    /// Starts at the first entry in `bytes`, which must end with the padding of the last one.
+    /// Starts at the first entry in `bytes`. `bytes` must end with the last entry's padding.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }

@@ -38,8 +38,9 @@ macro_rules! error_codes {
                 match self { $( Self::$name => error_codes!(@ $definite), )* }
             }
 
-            /// Whether the same request may succeed later, or at the broker named in the response. Retrying a produce
-            /// after an indefinite error may store it twice, unless the producer has an id for deduplication.
+            /// Whether the same request may succeed later, or at the broker named in the response. If a produce request
+            /// is retried after an indefinite error, its batch may be stored twice, unless the producer has an id for
+            /// deduplication.
             pub const fn may_retry(self) -> bool {
                 match self { $( Self::$name => error_codes!(@ $retry), )* }
             }
@@ -85,8 +86,8 @@ error_codes! {
     InvalidConfig = 20, definite, final_;
     /// A limit on the number of topics, partitions or the like is reached.
     LimitReached = 21, definite, final_;
-    /// The change would split the records of one key across two partitions, in a topic that is compacted or ordered by
-    /// key. It can be forced.
+    /// The topic is compacted or ordered by key, and the change would split one key's records across two partitions.
+    /// The change can be forced.
     KeysWouldMove = 22, definite, final_;
     /// The topic is protected against deletion.
     TopicProtected = 23, definite, final_;
@@ -98,7 +99,7 @@ error_codes! {
     CorruptBatch = 33, definite, retry;
     /// The batch's counts, lengths, times or enums contradict each other. Nothing was appended.
     InvalidBatch = 34, definite, final_;
-    /// The requested records are corrupt, and so far no other replica has been able to repair them. The rest of the
+    /// The requested records are corrupt, and so far they could not be repaired from any other replica. The rest of the
     /// partition can be read.
     RangeCorrupt = 35, definite, final_;
     /// The topic is compacted, and a record of the batch has no key. Nothing was appended.
@@ -145,11 +146,11 @@ error_codes! {
     // Deduplication.
     /// The sequence does not follow the producer's last batch. Nothing was appended.
     OutOfOrder = 80, definite, final_;
-    /// The broker does not know this producer id, and the batch has a sequence other than 0 or was sent before.
+    /// The broker does not know this producer id, and the batch either has a nonzero sequence or was sent before.
     UnknownProducer = 81, definite, final_;
     /// A batch with the same sequence but different contents was appended before.
     DuplicateMismatch = 82, definite, final_;
-    /// A newer epoch of this producer id has appended batches.
+    /// Batches with a newer epoch of this producer id have already been appended.
     ProducerFenced = 83, definite, final_;
     /// The batch is a duplicate, but the broker no longer knows the original's offset, because the producer has sent
     /// many batches since then.
@@ -198,7 +199,7 @@ error_codes! {
     InvalidTransactionState = 178, definite, final_;
     /// The transaction was aborted, for example after its timeout. None of it takes effect.
     TransactionAborted = 179, definite, final_;
-    /// The previous transaction of this id has not ended in all lanes, or the coordinator is not responding.
+    /// This id's previous transaction is still ending in some lanes, or the coordinator is not responding.
     TransactionBusy = 180, definite, retry;
     /// The parts of a transactional write belong to different lanes.
     NotOneLane = 181, definite, final_;

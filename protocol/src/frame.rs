@@ -73,7 +73,7 @@ pub struct FrameHeader {
     pub control_crc: u32,
 }
 
-/// A frame with a valid header whose version, kind or flags are unknown to this version.
+/// A frame whose header is valid, but whose version, kind or flags are unknown to this crate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnsupportedFrame {
     /// Version from the header.
@@ -206,8 +206,8 @@ impl FrameHeader {
         self.payload_range().end
     }
 
-    /// Returns the control part of the frame at the start of `frame`. Checks its checksum, and that its padding is
-    /// zero. The payload need not have arrived.
+    /// Returns the control part of the frame at the start of `frame`. Verifies the control part's checksum, and checks
+    /// that its padding is zero. The payload need not have arrived.
     #[inline]
     pub fn control<'a>(&self, frame: &'a [u8]) -> Result<&'a [u8], FrameError> {
         let control = self.control_range();

@@ -101,13 +101,14 @@ position!(Lsn);
 position!(Epoch);
 
 impl PartitionId {
-    /// Set in the ids of state partitions, which belong to no topic and which clients cannot name.
+    /// This bit is set in the ids of state partitions. Those partitions belong to no topic, and clients cannot name
+    /// them.
     const QUEUE_STATE: u32 = 1 << 31;
 
     /// All topic partitions have ids below this.
     pub const END: Self = Self(Self::QUEUE_STATE - 1);
 
-    /// The partition in the same lane that stores the state of this partition's queues.
+    /// Returns the partition that stores the state of this partition's queues. Both partitions are in the same lane.
     #[must_use]
     pub const fn queue_state(self) -> Self {
         Self(self.0 | Self::QUEUE_STATE)
@@ -130,8 +131,8 @@ impl ProducerId {
     /// Returns a new id: 24 bits of the time, in units of 64 ms, and 39 bits of `random`.
     ///
     /// When a broker evicts producers, it remembers their ids only as a few ranges. A purely random id could fall into
-    /// one of those ranges, and a retry of its first batch would then be mistaken for a retry from an evicted producer.
-    /// The time bits keep a new id out of the ranges.
+    /// one of those ranges, and a retry of the new producer's first batch would then be mistaken for a retry from an
+    /// evicted producer. The time bits keep a new id out of the ranges.
     #[must_use]
     pub const fn draw(now: Wall, random: u64) -> Self {
         const RANDOM_BITS: u32 = 39;
@@ -149,8 +150,8 @@ impl LaneId {
     /// The lane that holds the cluster's metadata. Always on shard 0.
     pub const METADATA: Self = Self(0);
 
-    /// Returns the shard that holds this lane on a broker with `shards` shards, if the broker has a replica of it. The
-    /// metadata is on shard 0; the other lanes are assigned round-robin.
+    /// Returns the shard that would hold this lane's replica on a broker with `shards` shards. The metadata is on shard
+    /// 0; the other lanes are assigned round-robin.
     ///
     /// This applies to a cluster without pools. See [`ShardLayout`](crate::pool::ShardLayout) for the general rule.
     ///

@@ -3,12 +3,13 @@
 //! Corelog is a message broker. Applications use its client, the `corelog` crate. This crate is for programs that speak
 //! the protocol themselves, or read a broker's files.
 //!
-//! - A connection starts with a [`preamble`] that selects the shard, followed by frames.
+//! - A connection starts with a [`preamble`], which selects the shard. Frames follow.
 //! - A [`frame`] is a fixed header, a small control part and a raw payload. On the hot path, the control parts are the
 //!   fixed-layout structs in [`produce`]. The handshake between brokers uses those in [`peer`]. All other control parts
 //!   are the tables in [`message`].
-//! - The producer builds a [`batch`] of records once; it is stored and fetched unchanged. An [`entry`] header before it
-//!   holds its position in the log. Batches have Kafka's format, and Kafka's codecs for [`compression`].
+//! - The producer builds a [`batch`] of records once. The batch is stored and fetched unchanged. An [`entry`] header
+//!   precedes the batch, and holds the batch's position in the log. Batches use Kafka's format, and Kafka's codecs for
+//!   [`compression`].
 //! - A login uses a [`sasl`] mechanism, usually [`scram`].
 //!
 //! The broker and the client also share the [`access`] control types, the [`plan`]s for moving replicas, the [`time`]

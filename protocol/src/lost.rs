@@ -1,4 +1,4 @@
-//! Placeholder for a body that no replica can read any more.
+//! Placeholder for an entry body that no replica can read any more.
 //!
 //! The entry keeps its header, so its LSN, partition and offsets stay assigned and all later entries keep their
 //! positions. The body is replaced by a marker of the same length:
@@ -6,8 +6,8 @@
 //! ```text
 //! crc32c u32 (of all that follows) | "LOST" | zeros, as many as the body had bytes
 //! ```
-//! The marker's own checksum is valid but differs from the one in the entry header, so it cannot be mistaken for
-//! another body. The marker depends on the header alone, so every replica writes the same bytes.
+//! The marker's own checksum is valid but differs from the one in the entry header, so the marker cannot be mistaken
+//! for another body. The marker depends on the header alone, so every replica writes the same bytes.
 
 use crate::checksum::{crc32c, seal_body};
 use crate::entry::EntryHeader;

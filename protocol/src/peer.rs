@@ -9,11 +9,11 @@ use crate::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use crate::layout::{put, u16_at, u32_at, u64_at};
 use crate::malformed::MalformedError;
 
-/// The newest version of the broker-to-broker protocol that this crate supports. It increases with each release that
-/// changes an inter-broker message or a metadata command.
+/// The newest version of the broker-to-broker protocol that this crate supports. The version increases with each
+/// release that changes an inter-broker message or a metadata command.
 pub const PEER_VERSION: u16 = 6;
 
-/// The oldest version that this crate supports: that of release 0.4.0.
+/// The oldest version that this crate supports. Release 0.4.0 uses this version.
 pub const PEER_VERSION_MIN: u16 = 6;
 
 /// The version to use on a link to a broker whose newest version is `other`. Returns `None` if the two must not run
@@ -37,12 +37,12 @@ pub struct PeerIdentity {
     pub shard: ShardId,
     /// Number of shards of the broker. At least 1.
     pub shards: u16,
-    /// Age counter of the broker's data directories, which makes it possible to detect that an old copy of them was
+    /// Age counter of the broker's data directories. The counter reveals when an old copy of the directories has been
     /// restored. The counter increases soon after each startup and regularly while the broker runs, but only once the
     /// other brokers know the previous value. 0 if not reported.
     pub age: u32,
     /// The metadata version at which this incarnation replaced an earlier one with the same broker id. A receiver whose
-    /// metadata is older cannot know of the replacement yet, so it trusts this value. 0 if this is the first
+    /// metadata is older cannot know of the replacement yet, so the receiver trusts this value. 0 if this is the first
     /// incarnation with its broker id, or if the version is unknown.
     pub admitted_at: u64,
 }
@@ -67,9 +67,9 @@ pub enum PeerClaim {
     None,
     /// The broker's data directories are empty, and it asks to copy the data that belongs to its broker id.
     Empty,
-    /// Like `Empty`, and the operator accepts losing the records that only the former directories had.
+    /// Like `Empty`, but the operator also accepts the loss of any records that existed only in the former directories.
     EmptyAcceptingLoss,
-    /// The broker has the metadata of a cluster with version 3 or later. The receiver must not start a new cluster.
+    /// The broker has the metadata of a cluster whose version is 3 or later. The receiver must not start a new cluster.
     HasData,
 }
 
@@ -99,7 +99,7 @@ pub enum PeerRelation {
     Known,
     /// This broker is starting a new cluster together with the other one.
     Founder,
-    /// This broker has metadata, which does not contain the other broker.
+    /// This broker has metadata, but that metadata does not contain the other broker.
     UnknownBroker,
     /// This broker has no metadata yet. It is joining a cluster, and any member may send it the metadata.
     Joining,
@@ -111,7 +111,7 @@ impl PeerRelation {
     const ALL: [Self; 5] =
         [Self::Known, Self::Founder, Self::UnknownBroker, Self::Joining, Self::Undecided];
 
-    /// Whether two brokers with these views of each other can belong to one cluster. If both have metadata, the broker
+    /// Whether two brokers can belong to one cluster, given how each sees the other. If both have metadata, the broker
     /// that is behind may not know the other yet. But at least one of them knows the other, because a joining broker
     /// receives the list of all members.
     pub fn agrees_with(self, other: Self) -> bool {
@@ -200,8 +200,8 @@ impl PeerHello {
     /// Reads a control part.
     ///
     /// # Errors
-    /// If the control part has the wrong length, version 0, broker 0, an unknown claim, or a shard number that its
-    /// broker does not have.
+    /// If the control part has the wrong length, or contains version 0, broker 0, an unknown claim, or a shard number
+    /// that does not exist on the sending broker.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let (version, from, claim) = decode(control)?;
         let claim =

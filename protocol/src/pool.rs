@@ -82,7 +82,7 @@ pub struct Pool {
     pub name: PoolName,
     /// Number of reserved shards, at least 1.
     pub shards: u16,
-    /// Lanes that were not created for a pool, but run on these shards with their existing topics.
+    /// Lanes that were not created for a pool, but that run on this pool's shards and keep their existing topics.
     pub lanes: Vec<LaneId>,
     /// The data directory that is reserved for the pool's lanes.
     pub disk: Option<u16>,
@@ -104,7 +104,8 @@ pub enum LanePurpose {
     Ordinary,
     /// The lane was created for this pool's topics. This never changes.
     MadeFor(PoolName),
-    /// A broker lists the lane in [`Pool::lanes`]. The lane gets no new topics as long as any broker lists it.
+    /// A broker lists the lane in [`Pool::lanes`]. As long as any broker lists the lane, no new topics are placed in
+    /// it.
     GivenTo(PoolName),
 }
 
@@ -131,7 +132,8 @@ impl LanePurpose {
     }
 }
 
-/// The properties, other than its number, that determine a lane's shard. The default suits a cluster without pools.
+/// The properties that determine a lane's shard, apart from the lane's number. The default suits a cluster without
+/// pools.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LaneClass {
     /// The lane's relation to a pool.

@@ -1,5 +1,5 @@
-//! The preamble: the first 16 bytes of a connection, or of its plaintext if it uses TLS. It names the shard that should
-//! serve the connection.
+//! The preamble: the first 16 bytes of a connection, or the first 16 plaintext bytes if the connection uses TLS. The
+//! preamble names the shard that should serve the connection.
 //!
 //! The broker reads these bytes, and then hands the connection to the requested shard.
 
@@ -22,7 +22,8 @@ pub const TLS_HANDSHAKE: u8 = 0x16;
 /// The preamble of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Preamble {
-    /// The requested shard. [`ShardId::ANY`] and numbers that do not or no longer exist mean "any shard".
+    /// The requested shard. [`ShardId::ANY`] means "any shard", and so does the number of a shard that does not exist
+    /// or no longer exists.
     pub shard: ShardId,
 }
 

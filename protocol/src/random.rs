@@ -1,6 +1,6 @@
-//! Deterministic pseudo-random numbers from a seed, which comes from the operating system in a real process and from
-//! the simulator in a simulated one. The algorithm is SplitMix64 (Steele, Lea and Flood, OOPSLA 2014), which is good
-//! enough for nonces and jitter but not for secrets.
+//! Deterministic pseudo-random numbers from a seed. In a real process the seed comes from the operating system, and in
+//! a simulated process it comes from the simulator. The algorithm is SplitMix64 (Steele, Lea and Flood, OOPSLA 2014),
+//! which is good enough for nonces and jitter but not for secrets.
 
 /// A pseudo-random number generator.
 #[derive(Clone, Debug)]

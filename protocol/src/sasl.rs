@@ -1,5 +1,5 @@
-//! The SASL login mechanisms, and the messages of the single-message mechanisms PLAIN and OAUTHBEARER. SCRAM is in
-//! [`scram`]. The native protocol and the Kafka protocol carry the same bytes.
+//! The SASL login mechanisms, and the message formats of PLAIN and OAUTHBEARER, which need only one message each. SCRAM
+//! is in [`scram`]. The native protocol and the Kafka protocol carry the same bytes.
 //!
 //! SASL lets a client specify an authorization id, which is another user to act as. Corelog only accepts the client's
 //! own name there.
@@ -91,8 +91,8 @@ impl<'a> Plain<'a> {
 /// An OAUTHBEARER message.
 #[derive(Clone)]
 pub struct Bearer<'a> {
-    /// The authorization id, which must equal the token's subject if it is present. Only the code that verifies the
-    /// token can check this.
+    /// The authorization id. If present, it must equal the token's subject. Only the code that verifies the token can
+    /// check this.
     pub authorization_id: Option<String>,
     /// The token, not verified yet.
     pub token: &'a str,

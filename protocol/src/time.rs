@@ -91,8 +91,8 @@ impl Monotonic {
         Self(self.0.saturating_add(nanos))
     }
 
-    /// Nanoseconds since `earlier`. Returns 0 if `earlier` is later, because a completion may carry a time slightly
-    /// before that of the step that handles it.
+    /// Nanoseconds since `earlier`. Returns 0 if `earlier` is in fact later. This can happen because a completion's
+    /// time may be slightly earlier than the time of the step that handles the completion.
     #[must_use]
     pub const fn since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)

@@ -1,4 +1,4 @@
-//! The limits of this process's cgroup, version 1 or 2. The tightest limit of the group and its ancestors applies.
+//! The limits of this process's cgroup, version 1 or 2. Among the group and its ancestors, the tightest limit applies.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ pub struct Cgroup {
     pub throttled_share: Option<f64>,
     /// The cores that the group may use.
     pub cpuset: Option<Vec<usize>>,
-    /// Memory at which the kernel throttles or kills the group's processes.
+    /// Memory usage at which the kernel throttles or kills the group's processes.
     pub memory_bytes: Option<u64>,
     /// Memory of the whole host, which is the limit of the root group.
     pub host_memory_bytes: Option<u64>,

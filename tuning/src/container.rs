@@ -24,7 +24,7 @@ fn transient_place(directory: &Path, mountinfo: &str) -> Option<&'static str> {
         .filter(|mount| directory.starts_with(&mount.mount_point))
         .max_by_key(|mount| mount.mount_point.as_os_str().len())?;
 
-    // Docker and Podman name an anonymous volume with 64 hexadecimal digits.
+    // Docker and Podman give an anonymous volume a name that consists of 64 hexadecimal digits.
     let volume = mount.root.strip_suffix("/_data").and_then(|path| path.rsplit('/').next());
     let is_generated =
         |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());

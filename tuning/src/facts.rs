@@ -88,7 +88,7 @@ impl DirectoryFacts {
                 Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {
                     facts.direct_io_error = Some("fallocate is refused".into());
                 }
-                // A full disk is already reported through its free space.
+                // Ignore this error, because the free space figure already shows that the disk is full.
                 Err(error) if error.raw_os_error() == Some(libc::ENOSPC) => {}
                 Err(error) => return Err(error),
             }
@@ -114,7 +114,7 @@ pub fn allowed_cores() -> Vec<usize> {
 /// Restricts the calling thread to these cores. Threads and processes that it starts later inherit the restriction.
 ///
 /// # Errors
-/// If a core is above 1023, or none of the cores is online and in the cpuset of the process.
+/// If a core is above 1023, or if none of the cores is both online and in the process's cpuset.
 pub fn pin_thread(cores: &[usize]) -> io::Result<()> {
     if cores.iter().any(|core| *core >= CpuSet::MAX_CPU) {
         return Err(io::ErrorKind::InvalidInput.into());

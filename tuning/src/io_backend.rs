@@ -84,7 +84,8 @@ pub fn check_io_uring() -> Result<(), Finding> {
     Ok(())
 }
 
-/// Returns the fix for an error from [`try_io_uring`], if the host allows io_uring but lacks a resource that it needs.
+/// Returns the fix for an error from [`try_io_uring`], if the host allows io_uring but lacks a resource that io_uring
+/// needs.
 pub fn cure_of_shortage(error: &io::Error) -> Option<&'static str> {
     match error.raw_os_error()? {
         libc::ENOMEM => Some(MEMLOCK_CURE),

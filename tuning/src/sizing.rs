@@ -1,5 +1,5 @@
-//! Chooses the number of shards and their memory unless the settings specify them, and checks the result against the
-//! process's cores and its host and cgroup limits.
+//! Chooses the number of shards and their memory, unless the settings specify them. Checks the result against the cores
+//! that the process may use, and against the limits of the host and the cgroup.
 
 use crate::{Cgroup, Finding, Topic, Wanted, core_list};
 
@@ -16,23 +16,23 @@ const SHARD_OPEN_FILES: u64 = 256;
 
 /// The shards of a broker.
 ///
-/// By default there is one shard per core, but at most one per whole core of the CPU quota, because when the quota runs
-/// out, the kernel pauses all shards. Each shard also needs 256 file descriptors. For the shards' memory budgets, see
-/// [`default_shard_bytes`].
+/// By default there is one shard per core. However, the shard count never exceeds the number of whole cores in the CPU
+/// quota, because the kernel pauses all shards when the quota runs out. Each shard also needs 256 file descriptors. For
+/// the shards' memory budgets, see [`default_shard_bytes`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Sizing {
     /// The core of each shard.
     pub cores: Vec<usize>,
     /// Whether to pin the shards to their cores. False if the CPU quota is less than the number of allowed cores and
-    /// the settings specify no cores. With pinning, all containers with such a quota on one host would crowd their
-    /// shards onto the host's first cores.
+    /// the settings specify no cores. If several containers with such a quota shared a host, pinning would crowd all
+    /// their shards onto the host's first cores.
     pub should_pin: bool,
     /// Memory budget of one shard.
     pub shard_bytes: u64,
 }
 
 impl Sizing {
-    /// Sizes the shards, given the cores that the process may use in `allowed`. Also returns a problem for each setting
+    /// Sizes the shards. `allowed` lists the cores that the process may use. Also returns a problem for each setting
     /// that does not fit.
     pub fn new(wanted: &Wanted, allowed: &[usize], cgroup: &Cgroup) -> (Self, Vec<Finding>) {
         let cores = if wanted.cores.is_empty() { allowed } else { &wanted.cores };

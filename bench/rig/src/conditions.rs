@@ -1,11 +1,11 @@
-//! The state of the machine during a measurement. With 10 % steal time, any system has tail latencies of tens of
-//! milliseconds, so every result is reported together with these conditions.
+//! The state of the machine during a measurement. Every result is reported together with these conditions, because with
+//! 10 % steal time, any system has tail latencies of tens of milliseconds.
 
 use std::fmt;
 
 use crate::os;
 
-/// Measures the conditions from when it is started until it is stopped.
+/// Measures the conditions between its start and its stop.
 pub struct Watch {
     start: Ticks,
 }
@@ -17,7 +17,7 @@ struct Ticks {
     stolen: u64,
 }
 
-/// The machine during a measurement.
+/// The state of the machine during a measurement.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Conditions {
     /// Share of total CPU time that the hypervisor spent on other virtual machines.

@@ -1,5 +1,5 @@
-//! A blocking Kafka-protocol connection to a single broker, and the requests that the noisy neighbours and their victim
-//! have in common.
+//! A blocking Kafka-protocol connection to a single broker. This module also builds the requests that both the noisy
+//! neighbours and their victim send.
 //!
 //! A client library would spend more time generating a load than the broker spends serving it. Instead, a load encodes
 //! a request once and sends it repeatedly.
@@ -51,7 +51,7 @@ pub trait Call: Api {
     }
 }
 
-/// Implements [`Call`]. Each line has a request, its version, and the error codes of its response.
+/// Implements [`Call`]. Each line lists a request, its version, and the error codes in its response.
 macro_rules! calls {
     ($($request:ident, $version:literal, |$response:ident| $codes:expr;)*) => {$(
         impl Call for $request {
@@ -221,14 +221,14 @@ impl Connection {
     }
 }
 
-/// A record written by the victim, the measured application in the noisy-neighbour benchmark.
+/// A record that the victim wrote. The victim is the application that the noisy-neighbour benchmark measures.
 pub struct Numbered {
     pub offset: i64,
     /// `None` for a transaction marker.
     pub number: Option<u64>,
 }
 
-/// Decodes fetched batches. Kafka may truncate the last batch, in which case it is skipped.
+/// Decodes fetched batches. If Kafka has truncated the last batch, that batch is skipped.
 pub fn numbered_records(records: &Records) -> Result<Vec<Numbered>> {
     let mut rest = records.bytes();
     let mut found = Vec::new();
@@ -315,8 +315,8 @@ pub fn fetched_topic(
     }
 }
 
-/// Builds a request that commits the same offset for the first partitions of a topic, without being a member of the
-/// group.
+/// Builds a request that commits the same offset for the first `partitions` partitions of a topic. The request comes
+/// from a client that is not a member of the group.
 pub fn commit(
     group: &str,
     topic: &str,

@@ -1,7 +1,7 @@
 //! The toolkit for running real brokers, shared by the bench and the system tests.
 //!
 //! - [`brokers`] starts and stops processes, and [`bucket`] gives them an object store.
-//! - [`run`] sends the load of a [`scenario`] through one of the [`drivers`], and [`history`] checks every record.
+//! - [`run`] sends a [`scenario`]'s load through one of the [`drivers`], and [`history`] checks every record.
 //! - [`verdict`] compares the samples of two runs.
 //! - [`faults`] kills, freezes and isolates brokers. Safety tests start from [`faults::prove`].
 //! - [`load`] and [`kafka`] speak the protocols without a client library, and [`baseline`] measures the bare machine.
@@ -37,7 +37,7 @@ use anyhow::{Result, ensure};
 /// Timeout for detecting hangs. No single test step takes this long, even on the slowest host.
 pub const PATIENCE: Duration = Duration::from_secs(180);
 
-/// Polls a condition until it holds. Fails after [`PATIENCE`], with `awaited` in the error.
+/// Polls a condition until it holds. After [`PATIENCE`], fails with an error that mentions `awaited`.
 pub fn until(awaited: &str, mut is_there: impl FnMut() -> bool) -> Result<()> {
     retry(PATIENCE, Duration::from_millis(20), || {
         ensure!(is_there(), "waited too long for {awaited}");
@@ -63,7 +63,7 @@ fn retry<T>(
             Err(error) if begin.elapsed() < timeout => error,
             result => return result,
         };
-        // Report the failure early, because an attempt that can never succeed would otherwise look like a hang for
+        // Report the failure early. Otherwise an attempt that can never succeed would look like a hang for several
         // minutes.
         if !is_reported && begin.elapsed() > timeout / 6 {
             eprintln!("still trying after {:.0?}: {error:#}", begin.elapsed());

@@ -1,4 +1,4 @@
-//! Passes values from many threads to one that polls. The lock is held only to add values, or to take all of them.
+//! Passes values from many threads to a single polling thread. The lock is held only while values are added or drained.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 

@@ -122,7 +122,7 @@ impl Epoll {
         Ok(epoll::add(&self.descriptor, socket, EventData::new_u64(token as u64), EventFlags::IN)?)
     }
 
-    /// Sets whether to report when the socket is writable.
+    /// Sets whether epoll reports that the socket is writable.
     pub fn want_write(&self, socket: &impl AsFd, token: usize, want: bool) -> io::Result<()> {
         let interest = if want { EventFlags::IN | EventFlags::OUT } else { EventFlags::IN };
         Ok(epoll::modify(&self.descriptor, socket, EventData::new_u64(token as u64), interest)?)
@@ -168,7 +168,7 @@ pub fn cpu_seconds() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// Arranges for the command's process to get SIGKILL when the thread that starts it exits for any reason.
+/// Ensures that the command's process receives SIGKILL when the thread that spawned it exits for any reason.
 pub fn end_with_parent(command: &mut Command) {
     // SAFETY: the closure makes one system call with integer arguments, which is allowed between fork and exec.
     unsafe {
@@ -176,8 +176,8 @@ pub fn end_with_parent(command: &mut Command) {
     };
 }
 
-/// Gives the calling thread, and the processes that it starts, their own mount namespace. Its mounts are removed when
-/// the last of them exits.
+/// Moves the calling thread into a new mount namespace, which the processes that it starts will share. The mounts are
+/// removed once the thread and all those processes have exited.
 ///
 /// # Errors
 /// If the process is not running as root.
@@ -214,7 +214,7 @@ pub fn field(path: &str, name: &str) -> Option<String> {
     Some(value.trim().to_owned())
 }
 
-/// Reads a [`field`] that holds a size in kB, and returns it in bytes, or 0 if it is missing.
+/// Reads a [`field`] that holds a size in kB, and returns the size in bytes. Returns 0 if the field is missing.
 pub fn field_bytes(path: &str, name: &str) -> u64 {
     let kib = field(path, name).and_then(|value| value.strip_suffix(" kB")?.parse().ok());
     kib.unwrap_or(0_u64) * 1024
@@ -227,12 +227,12 @@ pub fn processors() -> usize {
     count.max(1) as usize
 }
 
-/// User and system time of another process so far, in seconds, or 0 if it has exited.
+/// The user and system time that another process has used so far, in seconds. Returns 0 if the process has exited.
 pub fn cpu_seconds_of(process: u32) -> f64 {
     cpu_seconds_in(&format!("/proc/{process}/stat"))
 }
 
-/// User and system time of each thread of this process, in seconds, by thread id.
+/// The user and system time of each thread in this process, in seconds, keyed by thread id.
 pub fn cpu_seconds_by_thread() -> BTreeMap<String, f64> {
     let threads = std::fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
     let ids = threads.filter_map(|thread| thread.file_name().into_string().ok());

@@ -1,4 +1,5 @@
-//! Measures several brokers under the same bare load, alternating between them for several rounds, and reports medians.
+//! Measures several brokers under the same bare load, and reports medians. The measurement alternates between the
+//! brokers for several rounds.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

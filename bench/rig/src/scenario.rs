@@ -55,19 +55,19 @@ pub struct Records {
     pub bytes: usize,
     /// Number of distinct keys per producer, or 0 for records without a key.
     pub keys: u64,
-    /// The durability level. It must not be `none`, which has no acknowledgment to measure.
+    /// The durability level. It must not be `none`, because that level has no acknowledgments to measure.
     #[serde(with = "by_name")]
     pub level: Durability,
-    /// Number of producers. They send round-robin, and each keeps its own record order.
+    /// Number of producers. They take turns sending, and the order of each producer's records is preserved.
     pub producers: u32,
-    /// Number of clients that the producers share, each with its own connections. 0 means one per producer, capped at 4
-    /// or at one per thread.
+    /// Number of clients that the producers share. Each client has its own connections. 0 means one client per
+    /// producer, up to a limit of 4 or the number of threads, whichever is greater.
     pub connections: u32,
     /// How long the client may wait for more records before it sends a batch.
     pub linger_us: u64,
-    /// How long before a record is due the sender switches from sleeping to spinning.
+    /// The sender switches from sleeping to spinning this long before a record is due.
     pub spin_us: u64,
-    /// Number of sender threads. The same number of consumers divide up the partitions and verify them.
+    /// Number of sender threads. An equal number of consumers divide up the partitions and verify them.
     pub threads: u32,
     #[serde(with = "by_name")]
     pub compression: Compression,
@@ -84,7 +84,7 @@ pub struct Records {
 pub enum Payload {
     /// The values are consecutive pieces of this file.
     File { file: String },
-    /// The run sends `variants` distinct values. Each starts with the given share of random bytes, followed by zeros.
+    /// The run sends `variants` distinct values. The given share of each value is random bytes, and the rest is zeros.
     Mixed { random_share: f64, variants: u32 },
 }
 
@@ -118,7 +118,7 @@ pub struct Topics {
     /// Retention by age, or `None` for unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention_seconds: Option<u32>,
-    /// The pool of reserved cores that serves the topics. The brokers or their layout must define it.
+    /// The pool of reserved cores that serves the topics. The pool must be defined by the brokers or their layout.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pool: Option<String>,
 }
@@ -126,21 +126,21 @@ pub struct Topics {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Readers {
-    /// If set, the members of a group or the workers of a queue verify the records, instead of a single consumer.
+    /// If set, the records are verified by a group's members or a queue's workers rather than by a single consumer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shared: Option<SharedReading>,
     /// Number of consumers that read everything from the beginning, in addition to the verifying consumer.
     pub catch_up: u32,
     /// When the catch-up consumers start.
     pub catch_up_at_seconds: f64,
-    /// Number of consumers that each tail all partitions for the whole run, in addition to the verifying consumer.
+    /// Number of additional consumers, besides the verifying one. Each tails all partitions for the whole run.
     #[serde(skip_serializing_if = "is_zero")]
     pub fan_out: u32,
     /// After the run the brokers' caches are emptied, and a new consumer reads everything.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub backlog: bool,
-    /// Processing time that every consumer spends on each record. Once sending has ended, it applies only to the
-    /// backlog consumer.
+    /// Processing time that every consumer spends on each record. Once sending has ended, only the backlog consumer
+    /// still spends this time.
     #[serde(skip_serializing_if = "is_zero")]
     pub work_us: u32,
 }
@@ -157,7 +157,7 @@ pub struct Neighbour {
     pub per_second: u64,
     /// Length of a record's value.
     pub bytes: usize,
-    /// Percentage of the time in which the neighbour also keeps each shard busy with lookups.
+    /// The percentage of time during which the neighbour also keeps each shard busy with lookups.
     pub busy_percent: u8,
 }
 
@@ -208,18 +208,19 @@ pub struct Brokers {
 pub struct Fault {
     pub what: FaultKind,
     pub at_seconds: f64,
-    /// Time until the broker is resumed or restarted. For a join, the longest time allowed without progress.
+    /// Time until the broker is resumed or restarted. For a join, this is the longest time that the join may go without
+    /// making progress.
     pub for_seconds: f64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FaultKind {
-    /// SIGSTOP of all brokers, then SIGCONT.
+    /// Sends SIGSTOP to all brokers, then SIGCONT.
     Freeze,
-    /// SIGSTOP of a broker that does not lead the first partition, then SIGCONT.
+    /// Sends SIGSTOP and then SIGCONT to a broker that does not lead the first partition.
     FreezeFollower,
-    /// SIGKILL of the first partition's leader, then a restart.
+    /// Sends SIGKILL to the first partition's leader, then restarts it.
     Kill,
     /// A new broker joins, and the cluster is balanced.
     Join,
@@ -329,8 +330,8 @@ impl Scenario {
         self.streams_with(|_, topic| Stream { topic, keys, level })
     }
 
-    /// The streams of all producers, for producers that differ from each other. `stream` builds the stream for a
-    /// producer and a topic.
+    /// Returns the streams of all producers. Use this if the producers differ from each other. `stream` builds the
+    /// stream for a given producer and topic.
     pub fn streams_with(&self, stream: impl Fn(u32, u32) -> Stream) -> Vec<Stream> {
         let (producers, topics) = (self.records.producers, self.topics.count);
         (0..producers * topics).map(|at| stream(at / topics, at % topics)).collect()
@@ -352,7 +353,7 @@ impl Scenario {
         self
     }
 
-    /// The same load for one of many short measurements: without faults, catch-up readers and backlog.
+    /// The same load, adapted for use as one of many short measurements. It has no faults, catch-up readers or backlog.
     #[must_use]
     pub fn as_trial(&self, seconds: f64) -> Self {
         let faults = Vec::new();

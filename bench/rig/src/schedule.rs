@@ -31,8 +31,8 @@ pub enum Plan {
     },
     /// Times from a file: one per line, in seconds since the start.
     Trace { file: String },
-    /// Closed loop: a fixed number of records in flight, so each response triggers the next record. A slow broker gets
-    /// less load, so no latency is reported.
+    /// Closed loop: a fixed number of records are in flight, and each response triggers the next record. No latency is
+    /// reported, because a slow broker would receive less load.
     Closed { in_flight: u32 },
 }
 
@@ -158,7 +158,7 @@ pub fn parse_trace(text: &str) -> Result<Vec<u64>> {
         let Ok(seconds @ 0.0..f64::INFINITY) = line.parse::<f64>() else {
             bail!("line {number}: `{line}` is not a time in seconds");
         };
-        // Round, so that a trace that was written out reads back with the same times.
+        // Round the value, so that writing a trace and reading it back yields the same times.
         let time = (seconds * SECOND).round() as u64;
         let is_in_order = times.last().is_none_or(|last| *last <= time);
         ensure!(is_in_order, "line {number}: {line} is earlier than the line before");

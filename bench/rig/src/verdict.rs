@@ -5,7 +5,7 @@
 //! block is one measurement of a comparison, or one interval of a stored run.
 //!
 //! A single host stall can make that confidence interval very wide, whatever the other blocks show. For paired blocks
-//! we therefore also compute an interval for the median of their ratios, which one stall barely moves.
+//! we therefore also compute an interval for the median of their ratios, because one stall barely moves that median.
 //!
 //! Sources: the bootstrap with non-overlapping blocks, E. Carlstein, Annals of Statistics 14 (1986). The rank-based
 //! confidence interval for a median, W. R. Thompson, Annals of Mathematical Statistics 7 (1936).
@@ -18,10 +18,10 @@ const DRAWS: usize = 2_000;
 /// Fraction of the bootstrap draws beyond each end of the confidence interval.
 const TAIL: f64 = 0.025;
 pub const BLOCKS_MIN: usize = 3;
-/// Minimum number of pairs for a 95 % confidence interval of their median. The full range of five pairs gives only
-/// 94 %.
+/// Minimum number of pairs needed for a 95 % confidence interval of their median. With five pairs, even the full range
+/// reaches only 94 % confidence.
 const PAIRS_MIN: usize = 6;
-/// On a noisy machine (steal time, other programs or late wake-ups), only a doubling counts as a difference.
+/// On a noisy machine, only a doubling counts as a difference. Noise means steal time, other programs or late wake-ups.
 const NOISY_THRESHOLD: f64 = 1.0;
 
 /// The samples from one period of time.
@@ -53,8 +53,8 @@ pub struct Ratio {
     pub low: f64,
     pub middle: f64,
     pub high: f64,
-    /// The confidence interval for the median of the per-pair ratios. `None` if the blocks are not paired, or there are
-    /// too few.
+    /// The confidence interval for the median of the per-pair ratios. `None` if the blocks are not paired, or if there
+    /// are too few pairs.
     pub median_pair: Option<MedianPair>,
 }
 
@@ -108,7 +108,7 @@ impl Figure {
         let count_up_to = |nanos| blocks.clone().map(|block| block.count_up_to(nanos)).sum::<u64>();
         let rank = (quantile * count_up_to(u64::MAX) as f64).ceil() as u64;
 
-        // Searching for the lowest latency with that rank is cheaper than merging the histograms.
+        // Search for the lowest latency with that rank, which is cheaper than merging the histograms.
         let slowest = blocks.clone().filter_map(|block| block.counts_up_to.last());
         let mut times = 0..slowest.map(|(time, _)| *time).max().unwrap_or(0);
         while !times.is_empty() {
@@ -146,9 +146,9 @@ impl Ratio {
         let low = *draws.get(cut)?;
         let high = *draws.iter().nth_back(cut)?;
 
-        // A small number of blocks underestimates the variance, so widen the interval according to Student's
-        // t-distribution. The polynomial approximates the ratio of its 97.5 % quantile to that of the normal
-        // distribution. The square root is Bessel's correction, which resampling lacks.
+        // With only a few blocks, resampling underestimates the variance, so widen the interval according to Student's
+        // t-distribution. The polynomial approximates the ratio between the 97.5 % quantiles of the t-distribution and
+        // the normal distribution. The square root applies Bessel's correction, which resampling lacks.
         let freedom = count as f64 - 1.0;
         let growth =
             (1.0 + 1.21 / freedom + 2.4 / freedom.powi(2)) * (count as f64 / freedom).sqrt();
@@ -161,10 +161,10 @@ impl Ratio {
         })
     }
 
-    /// A side is worse if the difference exceeds `threshold` and its whole confidence interval exceeds half the
-    /// threshold. For example, with 0.05, a latency ratio must be above 1.05 and its lower bound above 1.025. For
-    /// paired blocks, the second condition is also met if the confidence interval for the median of the per-pair ratios
-    /// lies above 1.05.
+    /// A side is worse if the difference exceeds `threshold` and the whole confidence interval of the difference
+    /// exceeds half the threshold. For example, with 0.05, a latency ratio must be above 1.05, and its lower bound must
+    /// be above 1.025. For paired blocks, the second condition is also met if the confidence interval for the median of
+    /// the per-pair ratios lies above 1.05.
     pub fn verdict(self, figure: Figure, threshold: f64, is_noisy: bool) -> Verdict {
         let threshold = if is_noisy { threshold.max(NOISY_THRESHOLD) } else { threshold };
         let cost = if figure == Figure::Throughput { self.inverse() } else { self };
@@ -174,8 +174,8 @@ impl Ratio {
             ratio.middle > 1.0 + threshold && is_confirmed
         };
 
-        // A single stall can multiply a tail latency while widening the confidence interval so much that it proves
-        // nothing. Such a large difference must never be reported as "the same".
+        // A single stall can multiply a tail latency, and also make the confidence interval too wide to prove anything.
+        // Such a large difference must never be reported as "the same".
         let is_large = self.middle.max(1.0 / self.middle) > 1.0 + 2.0 * threshold;
         // A stall on the better side can also cancel out a real difference in the overall values. The median of the
         // per-pair ratios still shows that difference.
@@ -270,7 +270,8 @@ mod tests {
         Ratio::new(figure, a, b, Pairing::Paired).unwrap().verdict(figure, threshold, false)
     }
 
-    /// Counts how often a verdict occurs in 20 comparisons of the recording with a modified version of it.
+    /// Compares the recording with a modified version of itself 20 times, and counts how often the given verdict
+    /// occurs.
     fn count(wanted: Verdict, figure: Figure, change: impl Fn(usize, &mut [u64])) -> usize {
         let mut random = Random::new(1);
         let attempt =
@@ -321,8 +322,8 @@ mod tests {
             })
         };
 
-        // This stall delays too few records to change A's p99, unless a bootstrap draw picks the stalled measurement
-        // twice.
+        // This stall delays too few records to change A's p99. The p99 changes only in a bootstrap draw that picks the
+        // stalled measurement twice.
         let a = stalled_once(150, 100 * p99);
         assert!(Ratio::new(P99, &a, &b, Pairing::Paired).unwrap().low < 1.0);
         assert_eq!(verdict(P99, &a, &b), Verdict::Worse);

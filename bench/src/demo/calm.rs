@@ -1,4 +1,5 @@
-//! The fault-free part of the demo: durable record latency and peak throughput, on one broker and on three.
+//! The fault-free part of the demo. It measures peak throughput and the latency of durable records, on one broker and
+//! on three.
 //!
 //! The comparison is like for like. The baseline and each broker have one core, and the same bare client sends them the
 //! same frames from the same core. They are measured alternately, so that machine noise affects all of them.
@@ -159,8 +160,8 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
     })
 }
 
-/// Retries a failed measurement against the current leader. The bare client does not follow leader changes, which can
-/// be caused by a broker that starts late or by a machine stall.
+/// Retries a failed measurement against the current leader, because the bare client does not follow leader changes. The
+/// leader can change if a broker starts late or the machine stalls.
 fn send_to_leader(subject: &Subject, send: impl Fn(&Target) -> Result<Outcome>) -> Result<Outcome> {
     let Target { partitions, level, .. } = &subject.target;
     let addresses = subject.brokers.addresses();

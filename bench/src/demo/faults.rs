@@ -19,7 +19,7 @@ use super::screen::Screen;
 
 const CATCH_UP_MAX: Duration = Duration::from_secs(20);
 
-/// A broker that is behind by at most this many bytes, about 50 ms of load, counts as caught up. The tolerance is
+/// A broker counts as caught up if it is at most this many bytes behind, which is about 50 ms of load. The tolerance is
 /// needed because the brokers' counters are not read simultaneously. The next kill proves that the broker is not
 /// actually missing anything.
 const CAUGHT_UP_BYTES: u64 = 128 << 10;
@@ -102,7 +102,7 @@ impl FaultSequence<'_> {
         self.screen.say(&format!("   {fault:<32}{effect:<32}{millis:>6} ms"));
     }
 
-    /// The partitions of the topics whose durability level has acknowledgments.
+    /// The partitions of the topics whose durability level requires acknowledgments.
     fn acknowledging(&self) -> Result<Vec<(Partition, PartitionPlace)>> {
         let partitions = self.driver.partitions()?.into_iter();
         Ok(partitions.filter(|(partition, _)| level(*partition).is_acknowledged()).collect())
@@ -120,8 +120,8 @@ impl FaultSequence<'_> {
         busiest.map(|((_, leader), _)| leader).context("no lane has a leader")
     }
 
-    /// Kills a broker, and waits until all partitions that it led have new leaders. Prints the longest time that one of
-    /// them went without an acknowledgment.
+    /// Kills a broker, and waits until all partitions that it led have new leaders. Prints the longest time that any of
+    /// those partitions went without an acknowledgment.
     fn kill(&mut self, broker: BrokerId, fault: &str) -> Result<()> {
         self.screen.show(&format!("broker {broker} killed"));
         self.forwarded += self.forwarded()?;
@@ -148,8 +148,8 @@ impl FaultSequence<'_> {
         wait_for_service(self.run, self.brokers, &partitions).map(drop)
     }
 
-    /// Waits until the restarted broker has replicated as many bytes as its peers replicated since the kill. The counts
-    /// are comparable because each lane has one leader and two followers, so all brokers replicate the same amount.
+    /// Waits until the restarted broker has replicated as many bytes as its peers have since the kill. The counts are
+    /// comparable because each lane has one leader and two followers, so all brokers replicate the same amount.
     fn wait_until_caught_up(&self, broker: BrokerId, before: u64) -> Result<()> {
         let limit = Instant::now() + CATCH_UP_MAX;
         loop {
@@ -173,7 +173,7 @@ impl FaultSequence<'_> {
         others.filter(|id| *id != broker).map(|id| self.counter(id, "copy_bytes_in")).sum()
     }
 
-    /// Number of requests that reached the wrong core, on the running brokers.
+    /// Number of requests that reached the wrong core, summed over the running brokers.
     fn forwarded(&self) -> Result<u64> {
         let running = self.brokers.members().into_iter();
         let running = running.filter(|at| self.brokers.process(*at).is_some());

@@ -24,7 +24,7 @@ pub fn run(brokers: &mut Brokers, interrupt: &Interrupt) -> Result<()> {
     brokers.start_all()?;
     let client = brokers.admin_client()?;
     let admin = client.admin().timeout(REQUEST_TIME_MAX);
-    // The verification records are random bytes, which would only obscure the shop's records.
+    // Delete the verification topics. Their records are random bytes, and would only obscure the shop's records.
     for topic in admin.list_topics()?.iter().filter(|topic| topic.name.starts_with("bench-")) {
         admin.delete_topic(&topic.name)?;
     }

@@ -1,7 +1,8 @@
 //! `demo`: a first look at Corelog that fits on one screen.
 //!
-//! 1. [`calm`] measures durable record latency and peak throughput, compared with the machine's baseline.
-//! 2. [`faults`] kills brokers of a cluster under open-loop load at every durability level.
+//! 1. [`calm`] measures peak throughput and the latency of durable records, and compares them with the machine's
+//!    baseline.
+//! 2. [`faults`] kills brokers while the cluster is under an open-loop load that uses every durability level.
 //! 3. Every byte, order and offset is checked, and [`text`] prints the proof.
 //!
 //! With `--keep` the cluster then keeps running ([`keep`]), with traffic from a small [`shop`].
@@ -45,7 +46,7 @@ pub struct Arguments {
 const PER_SECOND: f64 = 10_000.0;
 const RECORD_BYTES: usize = 100;
 const BROKERS: usize = 3;
-/// The demo fails if its three parts take longer.
+/// The demo fails if its three parts take longer than this.
 const TIME_MAX: Duration = Duration::from_secs(180);
 
 /// Returns whether all checks passed.
@@ -88,8 +89,8 @@ fn kill_and_prove(brokers: &mut Brokers, load: Duration, screen: &Screen) -> Res
     let mut scenario = Scenario::new(Plan::Constant { per_second: PER_SECOND }, f64::INFINITY);
     scenario.records =
         Records { bytes: RECORD_BYTES, producers: 2, connections: 1, ..Records::default() };
-    // One topic per level, with and without keys. In a shared topic the levels would wait for each other, because a
-    // batch has a single level and a partition preserves order.
+    // Use one topic per level, with and without keys. In a shared topic, records at different levels would wait for
+    // each other, because a batch has a single level and a partition preserves order.
     scenario.topics =
         Topics { count: Durability::ALL.len() as u32, partitions: 6, ..Topics::default() };
     let streams = scenario.streams_with(|producer, topic| Stream {

@@ -54,7 +54,7 @@ impl Screen {
         self.bar.suspend(|| println!("{text}"));
     }
 
-    /// Resets the progress bar for a part of the given length, in any unit.
+    /// Resets the progress bar for a new part. The part's length may be in any unit.
     pub fn begin_part(&self, length: u64) {
         self.bar.set_position(0);
         self.bar.set_length(length);
@@ -69,7 +69,7 @@ impl Screen {
         self.bar.inc(length);
     }
 
-    /// Advances the bar by one step, in a part whose length is measured in steps.
+    /// Advances the bar by one step. Use this if the part's length is measured in steps.
     pub fn step(&self, text: &str) {
         self.advance(1);
         self.show(text);
@@ -93,7 +93,7 @@ impl Drop for Screen {
 
 /// Removes the folder and exits, which also kills the brokers.
 fn exit(folder: &Path, code: u8) -> ! {
-    // The brokers are still running, and may create a file in a folder that was just emptied.
+    // Retry, because the brokers are still running and may create a file in a folder that was just emptied.
     for _ in 0..10 {
         if fs::remove_dir_all(folder).is_ok() {
             break;

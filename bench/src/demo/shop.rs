@@ -32,7 +32,7 @@ const MAILS: &str = "mails";
 
 /// Keeps disk usage bounded, however long the shop runs.
 const RETENTION: Duration = Duration::from_secs(2 * 3600);
-/// Period with which the number of visitors rises and falls, so that the graphs are not flat.
+/// The number of visitors rises and falls with this period, so that the graphs are not flat.
 const WAVE: Duration = Duration::from_secs(180);
 /// How often the `analytics` group catches up.
 const ANALYTICS_PAUSE: Duration = Duration::from_secs(15);
@@ -167,7 +167,7 @@ fn address(customer: u64, order: u64) -> String {
     }
 }
 
-/// A member of the `billing` group, which charges each order and queues its receipt.
+/// A member of the `billing` group. It charges each order and queues the order's receipt.
 fn bill(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let commits = Commits::Every(Duration::from_secs(1));
     let mut member = client
@@ -197,7 +197,7 @@ fn bill(client: &Client, interrupt: &Interrupt) -> Result<()> {
     Ok(())
 }
 
-/// The member of the `analytics` group, which reads for two seconds and then pauses.
+/// The member of the `analytics` group. It reads for two seconds and then pauses.
 fn analyze(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let mut member =
         client.join(GroupConfig::new("analytics", [PAGE_VIEWS]).assume_done_on_next_recv())?;
@@ -211,8 +211,8 @@ fn analyze(client: &Client, interrupt: &Interrupt) -> Result<()> {
     Ok(())
 }
 
-/// The queue's worker. A malformed address becomes a dead letter immediately, and an unreachable one after three
-/// deliveries.
+/// The queue's worker. A mail with a malformed address becomes a dead letter immediately. A mail with an unreachable
+/// address becomes one after three deliveries.
 fn deliver_mails(client: &Client, interrupt: &Interrupt) -> Result<()> {
     let (first, longest) = (Duration::from_secs(1), Duration::from_secs(5));
     let config = QueueConfig::new(MAILS).deliveries_max(3).backoff(first, longest);

@@ -46,7 +46,7 @@ pub fn calm(figures: &Figures) -> String {
     lines.join("\n")
 }
 
-/// Median and p99 of one side, and the ratio of its median to the baseline's.
+/// Formats one side's median and p99, and the ratio of its median to the baseline's median.
 fn latency_cells(latency: Latency, side: fn(Compared) -> f64) -> String {
     let median = side(latency.p50_nanos);
     if median == 0.0 {

@@ -1,5 +1,6 @@
-//! The baseline of a run, measured just before it: the best that each component of the machine can do, and the bare
-//! loop under the same load. Reports give every result as a ratio to one of these.
+//! The baseline, which is measured just before a run. It consists of the best performance of each machine component,
+//! and the bare loop's performance under the same load. Reports show every result as a ratio to one of these
+//! measurements.
 
 use std::hint::black_box;
 use std::io::{Read, Write};
@@ -40,7 +41,7 @@ pub struct Baseline {
     pub copy: f64,
     /// The bare loop under the scenario's load.
     pub same_load: BareLoop,
-    /// Records of this size per second that the bare loop can handle, with one record per batch.
+    /// How many records of this size the bare loop can handle per second, with one record per batch.
     pub capacity: f64,
 }
 
@@ -64,7 +65,7 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<B
     // Create a driver only to validate the addresses and client settings before the slow measurements.
     session.driver(scenario)?;
 
-    // The broker is idle during these measurements. Ctrl-C takes effect between the long ones.
+    // The broker is idle during these measurements. Ctrl-C takes effect between the long measurements.
     let folder = session.folder();
     let options = options(session, seconds);
     let device = baseline::disk::run(folder, &options)?;
@@ -102,7 +103,8 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<B
     })
 }
 
-/// Measures only the bare loop under the scenario's load, for as long as the scenario is measured.
+/// Measures only the bare loop under the scenario's load. The measurement lasts as long as the scenario's measured
+/// period.
 pub fn bare_loop(scenario: &Scenario, session: &Session) -> Result<Quantiles> {
     let options = options(session, scenario.seconds - scenario.warm_up_seconds);
     let loaded = baseline::run_loop(session.folder(), mode(scenario), &shape(scenario), &options)?;
@@ -228,8 +230,8 @@ fn wake_up(window: Duration, options: &Options) -> Result<Latencies> {
     })
 }
 
-/// Measures the throughput of `work`, in bytes per second, on 64 KiB that is in the CPU cache, like a batch that was
-/// just received.
+/// Measures the throughput of `work`, in bytes per second. The input is 64 KiB that is already in the CPU cache, like a
+/// batch that was just received.
 fn rate_of(window: Duration, work: impl Fn(&[u8], &mut [u8]) -> u64) -> f64 {
     let bytes: Vec<u8> = (0..64 << 10).map(|index| (index * 31) as u8).collect();
     let mut target = vec![0; bytes.len()];

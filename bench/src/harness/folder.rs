@@ -26,8 +26,8 @@ pub struct Stored {
 impl Stored {
     /// Writes the folder, and prints the report.
     pub fn publish(&self, folder: &Path) -> Result<()> {
-        // Try both to write the folder and to print the report, so that neither an unwritable folder nor a closed
-        // stdout loses the whole run.
+        // Attempt both steps, writing the folder and printing the report, even if one fails. That way, an unwritable
+        // folder or a closed stdout does not cost us the whole run's results.
         let written = self.write(folder);
         println!("{}", text::render(&self.outcome));
         written.with_context(|| format!("cannot write {}", folder.display()))?;

@@ -1,4 +1,4 @@
-//! Decides whether a run has passed, for the exit code that a CI job reads.
+//! Decides whether a run has passed. The decision sets the exit code that a CI job reads.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -136,7 +136,7 @@ impl Gate {
         self.objectives.iter().try_for_each(|objective| objective.admit(scenario))
     }
 
-    /// Evaluates the checks other than record verification, which every run has.
+    /// Evaluates all checks except record verification, which is part of every run.
     pub fn judge(&self, outcome: &Outcome, totals: &Totals) -> Vec<Check> {
         let mut checks: Vec<_> =
             self.objectives.iter().map(|objective| objective.judge(outcome, totals)).collect();
@@ -154,7 +154,7 @@ impl Gate {
 }
 
 impl Objective {
-    /// Rejects a load with which this objective cannot be evaluated.
+    /// Rejects a load if this objective cannot be evaluated under it.
     pub fn admit(self, scenario: &Scenario) -> anyhow::Result<()> {
         ensure!(
             scenario.schedule.is_open(),
@@ -162,7 +162,7 @@ impl Objective {
         );
 
         // A slow consumer stops simulating work when sending ends, so no measured latency can exceed the length of the
-        // run. A short run would therefore pass a consumer that can never keep up.
+        // run. In a short run, even a consumer that can never keep up would therefore meet the objective.
         let has_slow_consumer = self.kind == LatencyKind::EndToEnd && scenario.readers.work_us > 0;
         let nanos_min = self.nanos.saturating_mul(10);
         ensure!(
@@ -262,7 +262,7 @@ mod tests {
         }
     }
 
-    /// The status of `p99 < 5ms` for `count` records with this response time.
+    /// Returns the status of the objective `p99 < 5ms`, given `count` records that all have this response time.
     fn status(count: usize, millis: u64, change: fn(&mut Outcome)) -> Status {
         let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
         let mut outcome = Outcome::read(stored.as_ref()).unwrap();

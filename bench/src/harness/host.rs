@@ -1,4 +1,4 @@
-//! Information about the machine, which every result includes. It contains no host names or paths.
+//! Information about the machine. Every result includes this information, which contains no host names or paths.
 
 use std::fs;
 use std::path::Path;
@@ -13,7 +13,7 @@ pub struct Host {
     pub processor: String,
     pub cores: usize,
     pub memory_gib: f64,
-    /// Frequency governor of the first core; `none` if there is none.
+    /// The first core's frequency governor, or `none` if the core has no governor.
     pub governor: String,
     /// The kernel's mitigations for CPU vulnerabilities.
     pub mitigations: Vec<String>,
@@ -77,7 +77,7 @@ fn mitigations() -> Vec<String> {
     list
 }
 
-/// Driver, kind and write cache of the folder's disk.
+/// Describes the disk that holds the folder: its driver, kind and write cache.
 fn disk(folder: &Path) -> String {
     let Ok((major, minor)) = os::device_of(folder) else { return "unknown".into() };
     let device = format!("/sys/dev/block/{major}:{minor}");

@@ -21,8 +21,8 @@ pub struct Together {
     /// Send the first record at this time: UTC as in 2027-01-31T12:00:00Z, or seconds since the Unix epoch
     #[arg(long, value_name = "TIME", requires = "running", value_parser = parse_time)]
     pub start_at: Option<SystemTime>,
-    /// This bench's position among several, such as 2/3. Each sends at the full rate, and `merge` reports any that is
-    /// missing
+    /// This bench's position among several, such as 2/3. Each bench sends at the full rate, and `merge` reports any
+    /// missing parts
     #[arg(long, value_name = "N/ALL", requires = "start_at")]
     part: Option<Part>,
 }
@@ -86,8 +86,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         folders.iter().map(|folder| Stored::read(folder)).collect::<Result<Vec<_>>>()?;
     check_parts(folders, &parts)?;
 
-    // The objectives that the individual parts ran with are not evaluated again for the merged result. So unless a new
-    // objective is given, the merged result passes only if every part passed.
+    // The individual parts may have had objectives, but those are not evaluated again for the merged result. So unless
+    // a new objective is given, the merged result passes only if every part passed.
     let has_not_passed =
         |part: &Stored| part.outcome.checks.iter().any(|check| check.status != Status::Passed);
     let failed_part =

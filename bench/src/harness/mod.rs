@@ -2,9 +2,9 @@
 //! to use it.
 //!
 //! Four rules keep the results honest. A [schedule](corelog_rig::schedule) never waits for responses, so a slow broker
-//! does not get less load. The rig's `results` module measures response time from the intended send time, and tracks
-//! service time separately. Its `run` module verifies every record. [`baselines`] measures the machine's baseline in the
-//! same run, and [`outcome`] reports up front how noisy the machine was.
+//! receives the same load as a fast one. The rig's `results` module measures response time from the intended send time,
+//! and tracks service time separately. Its `run` module verifies every record. [`baselines`] measures the machine's
+//! baseline in the same run, and [`outcome`] reports up front how noisy the machine was.
 
 mod baselines;
 mod beside_kafka;
@@ -184,8 +184,8 @@ fn stem(name: &str) -> String {
     Path::new(name).file_stem().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Measures the baseline, runs the scenario, prints its report, and writes the result to `out`. After Ctrl-C it reports
-/// on the part that has run, and then fails.
+/// Measures the baseline, runs the scenario, prints its report, and writes the result to `out`. After Ctrl-C, this
+/// reports on the part that has run, and then returns an error.
 fn run_once(
     mut scenario: Scenario,
     target: &Target,

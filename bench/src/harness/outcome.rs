@@ -1,4 +1,4 @@
-//! The stored result of a run. It has everything that a report shows, and no host or folder names.
+//! The stored result of a run. It contains everything that a report shows, but no host or folder names.
 
 use std::fs;
 use std::path::Path;
@@ -25,8 +25,8 @@ use super::target::{Origin, Session};
 /// Version of the file format. Other versions are rejected.
 const FORMAT: u32 = 1;
 
-/// The result of a run. This struct has more than fifteen fields because they are the keys of `result.json`, which
-/// programs and stored results rely on.
+/// The result of a run. This struct has more than fifteen fields because they are the keys of `result.json`. Programs
+/// and stored results rely on those keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
     pub format: u32,
@@ -66,7 +66,7 @@ pub struct Outcome {
     pub ratios: Vec<Ratio>,
     #[serde(default)]
     pub checks: Vec<Check>,
-    /// Notes on how this result was produced, such as that it was interrupted or merged.
+    /// Notes on how this result was produced, for example that the run was interrupted or the result was merged.
     #[serde(default)]
     pub notes: Vec<String>,
     pub membership: Option<Membership>,
@@ -138,7 +138,7 @@ pub struct Interval {
     pub end_to_end: Option<Quantiles>,
 }
 
-/// Service time of the records that one core acknowledged, by stage.
+/// The service time of the records that one core acknowledged, broken down by stage.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Stages {
     pub core: String,
@@ -299,7 +299,7 @@ impl Outcome {
         checks.fold(Status::passed_if(self.is_clean()), Status::max)
     }
 
-    /// Whether every record was verified, at least half were acknowledged, and every reader finished.
+    /// Whether every record was verified, at least half of the records were acknowledged, and every reader finished.
     pub fn is_clean(&self) -> bool {
         self.verdict.is_clean
     }
@@ -315,8 +315,8 @@ impl Outcome {
         &self.intervals[..count.max(1).min(self.intervals.len())]
     }
 
-    /// The longest wait, in ns, of any record that was due during a fault, including the intervals in which the fault
-    /// started and ended.
+    /// The longest wait, in ns, of any record that was due during a fault. The intervals in which the fault started and
+    /// ended count as part of the fault.
     pub fn pause(&self, fault: &Fault) -> Option<u64> {
         let starts =
             fault.at_seconds - self.interval_seconds()..=fault.at_seconds + fault.for_seconds;
@@ -437,9 +437,10 @@ fn checked(measured: &Measured) -> Checked {
     }
 }
 
-/// Describes a run in which most sent records failed. Records that an overloaded run never sent do not count.
+/// Returns a description if most of the sent records failed. Records that an overloaded run never sent do not count.
 ///
-/// This counts acknowledgments, because the drivers of other protocols report a rejection as an unknown outcome.
+/// This counts acknowledgments rather than rejections, because the drivers for other protocols report a rejection as an
+/// unknown outcome.
 fn too_few_acknowledged(acknowledged: u64, sent: u64) -> Option<String> {
     if acknowledged == 0 {
         return Some("nothing was acknowledged, so nothing was verified".into());
@@ -527,8 +528,8 @@ fn ratios(scenario: &Scenario, figures: &Figures, baseline: &Baseline) -> Vec<Ra
     let replicated = format!("{same_load}{plus}");
     if let Some(response) = &figures.response {
         ratios.push(time("response time p50", response.p50, bare.p50 + replication, &replicated));
-        // The tail latency of a run with faults includes the pauses that the faults cause, which the baseline does not
-        // have.
+        // In a run with faults, the tail latency includes the pauses that the faults cause. The baseline has no such
+        // pauses.
         if scenario.faults.is_empty() {
             ratios.extend([
                 time("response time p99", response.p99, bare.p99 + replication, &replicated),
@@ -577,7 +578,7 @@ mod tests {
     use super::*;
     use crate::harness::{page, text};
 
-    /// A run of 12 s at a fixed rate, as if it had three brokers and a kill.
+    /// A 12 s run at a fixed rate, made to look as if it had three brokers and one of them was killed.
     fn run_with_a_kill() -> Outcome {
         let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
         let mut outcome = Outcome::read(Path::new(stored)).unwrap();

@@ -19,8 +19,8 @@ use super::target::{Session, Target};
 use super::{baselines, folder, page, results_folder, stem};
 
 const TRIAL_SECONDS_DEFAULT: f64 = 5.0;
-/// A broker has kept up if its last response arrives after the end of the trial by at most this fraction of the trial's
-/// length.
+/// A broker counts as keeping up if its last response is only slightly late. This is the limit on that delay: the time
+/// after the end of the trial, as a fraction of the trial's length.
 const LATE_SHARE_MAX: f64 = 0.03;
 
 #[derive(Args)]
@@ -71,7 +71,7 @@ pub struct Trial {
     pub fell_behind: bool,
     /// Whether a record was lost, duplicated, reordered or changed.
     pub has_anomalies: bool,
-    /// Whether the trial was noisy, and missed the objective by no more than the noise can explain.
+    /// True if the trial was noisy, and the noise is enough to explain why it missed the objective.
     pub may_be_the_machine: bool,
     pub steal_percent: f64,
     /// Describes the noise during the trial, if there was any.
@@ -113,8 +113,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         };
         let (mut trial, mut measured) = measure()?;
 
-        // Bisection never revisits a rate that has failed, so repeat a trial that was too slow while the machine was
-        // noisy. A trial that lost or rejected records is not repeated, because noise cannot explain that.
+        // Bisection never revisits a rate that has failed. So if a trial was too slow while the machine was noisy,
+        // repeat it. A trial that lost or rejected records is not repeated, because noise cannot explain such failures.
         let is_only_slow = !trial.meets && measured.is_clean() && measured.is_all_acknowledged();
         if let Some(disturbance) = trial.disturbance.as_ref().filter(|_| is_only_slow) {
             eprintln!("{:>12}/s  noisy ({disturbance}): once more", thousands(rate));
@@ -191,8 +191,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     Ok(Status::passed_if(found.is_some() && is_clean))
 }
 
-/// Doubles the rate until it fails, then bisects until the interval is `within` the given fraction. Returns `None` if
-/// the lowest rate fails.
+/// Doubles the rate until a trial fails, then bisects until the interval has narrowed to the fraction `within`. Returns
+/// `None` if the trial at the lowest rate fails.
 fn bisect(
     from: f64,
     to: f64,
@@ -259,7 +259,7 @@ impl Trial {
     }
 }
 
-/// Looks at the lowest rate that failed, and returns an explanation if the machine or the bench is to blame rather than
+/// Examines the lowest rate that failed. Returns an explanation if the cause was the machine or the bench rather than
 /// the broker. `trials` is sorted by rate, and `baseline` holds the bare loop's quantiles.
 fn blame(trials: &[Trial], objective: Objective, baseline: &[(f64, u64)]) -> Option<String> {
     let limit = trials.iter().find(|trial| !trial.meets)?;

@@ -1,4 +1,4 @@
-//! The brokers to measure, as given on the command line: either started for the run, or already running.
+//! The brokers to measure, as given on the command line. They are either started for the run or already running.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
@@ -140,7 +140,7 @@ pub struct Label {
     pub settings: String,
 }
 
-/// Cores of a standalone broker and of its load.
+/// The cores on which a standalone broker and its load run.
 pub struct Cores {
     pub broker: Vec<usize>,
     pub load: Vec<usize>,
@@ -162,12 +162,12 @@ impl Cores {
         Self { broker: broker.to_vec(), load: load.to_vec(), neighbour: load.to_vec() }
     }
 
-    /// Divides the cores according to a layout. The load runs on the layout's client cores or, if there are none, on
-    /// the cores without a shard.
+    /// Divides the cores according to a layout. The load runs on the layout's client cores. If the layout has no client
+    /// cores, the load runs on the cores that have no shard.
     ///
-    /// If every core has a shard, the load has to share cores with the broker. It then runs on the pools' cores if its
-    /// topics are in a pool, and on all cores otherwise. In both cases, the noisy neighbour runs on the cores of the
-    /// ordinary shards.
+    /// If every core has a shard, the load has to share cores with the broker. The load then runs on the pools' cores
+    /// if its topics are in a pool, and on all cores otherwise. In both cases, the noisy neighbour runs on the cores of
+    /// the ordinary shards.
     fn of_layout(layout: &str, config: &Config, is_in_pool: bool) -> Result<Self> {
         let mut broker = config.cores.clone();
         if broker.is_empty() {
@@ -196,7 +196,7 @@ impl Cores {
     }
 }
 
-/// Running brokers that are used for a series of measurements, each with its own topics.
+/// Running brokers that serve a series of measurements. Each measurement has its own topics.
 pub struct Session {
     kind: Kind,
     /// `None` if the brokers were already running.
@@ -208,7 +208,8 @@ pub struct Session {
     /// The client profile, which is empty if the brokers are not secured.
     profile: Profile,
     pub label: Label,
-    /// The brokers' I/O backend, from [`io::backend_of`]. Also `None` if the bench knows no native port.
+    /// The brokers' I/O backend, from [`io::backend_of`]. It is also `None` if the bench does not know the address of a
+    /// native port.
     pub io_backend: Option<IoBackend>,
     /// Cores of the load. Another session may have repinned the calling thread since this one started.
     load_cores: Vec<usize>,
@@ -317,7 +318,7 @@ impl Session {
         measured
     }
 
-    /// Measures on new topics. On brokers that were already running, the topics are deleted afterwards, no matter how
+    /// Measures on new topics. If the brokers were already running, the topics are deleted afterwards, no matter how
     /// the run ends.
     pub fn measure_until_interrupted(
         &mut self,
@@ -412,7 +413,7 @@ impl Session {
     }
 }
 
-/// Starts the brokers of a scenario, and pins this thread, which starts the load, to the remaining cores.
+/// Starts a scenario's brokers. Then pins this thread to the remaining cores, because this thread starts the load.
 fn start_brokers(
     target: &Target,
     scenario: &Scenario,

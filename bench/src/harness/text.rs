@@ -1,5 +1,5 @@
-//! Formats a result for the terminal. It starts with whether the machine was quiet, and ends with whether every record
-//! was verified.
+//! Formats a result for the terminal. The output first says whether the machine was quiet, and ends by saying whether
+//! every record was verified.
 
 use corelog_rig::latency::show;
 use corelog_rig::report::{Table, megabytes, thousands, with_two_digits};
@@ -17,7 +17,7 @@ pub const CLOSED: &str = "Closed loop: each answer triggers the next record, so 
     gets less load. A pause is one slow answer, however many users would have waited for it. \
     Service time is not latency, and no latency is reported.";
 
-/// The note that a report with a backlog includes if the brokers' processes are unknown.
+/// The note that a report includes if the scenario has a backlog and the brokers' processes are unknown.
 pub const PERHAPS_CACHED: &str =
     "Reads from the disk are unknown, so the backlog may have come from memory.";
 
@@ -148,7 +148,8 @@ pub fn unmeasured(outcome: &Outcome) -> Option<String> {
     (outcome.figures.acknowledged == 0).then(|| warning.to_owned())
 }
 
-/// The stages of all cores combined. Percentiles cannot be summed, so each one is the maximum across cores.
+/// The stages of all cores combined. Percentiles cannot be summed, so the table shows the maximum of each percentile
+/// across the cores.
 fn stages(cores: &[Stages]) -> Table {
     let mut table = Table::new(match cores {
         [_] => "stage | mean | p50 | p99 | share",

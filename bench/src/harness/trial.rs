@@ -10,7 +10,7 @@ use super::target::{Session, Target};
 
 #[derive(Args)]
 pub struct Arguments {
-    /// TOML files, or names of shipped scenarios. All run on the brokers of the first one
+    /// TOML files, or names of shipped scenarios. All scenarios run on the first scenario's brokers
     #[arg(required = true)]
     scenarios: Vec<String>,
     #[command(flatten)]

@@ -21,9 +21,9 @@ pub const ACTIVITIES: [Activity; 6] = [
 ];
 
 const FETCH_WAIT_MS: i32 = 500;
-/// A member sends one heartbeat per this many operations, which is once a second.
+/// Number of operations between a member's heartbeats. This amounts to one heartbeat per second.
 const OPERATIONS_PER_HEARTBEAT: u64 = 25;
-/// Kafka's codes for the group config resource type, and for accepting a record.
+/// Two Kafka codes: the resource type for group configs, and the code for accepting a record.
 const GROUP_RESOURCE: i8 = 32;
 const ACCEPT: i8 = 1;
 
@@ -61,7 +61,7 @@ fn produce(address: SocketAddr, topic: String) -> Result<Operation> {
     Ok(Box::new(move |number| producer.send(number).map(|()| 0)))
 }
 
-/// Sends heartbeats until the member has its partition. Returns the id of the topic.
+/// Sends heartbeats until the member has been assigned its partition. Returns the id of the topic.
 fn await_assignment(
     mut beat: impl FnMut() -> Result<ConsumerGroupHeartbeatResponse>,
 ) -> Result<Uuid> {
@@ -232,8 +232,8 @@ impl ShareMember {
     }
 }
 
-/// Simulates starting new instances of the victim. Each needs a connection, a transactional id and a group, and these
-/// are the first things to be rejected when the broker's tables are full.
+/// Simulates starting new instances of the victim. Each instance needs a new connection, transactional id and group,
+/// which are the first things that the broker rejects when its tables are full.
 fn start_instances(address: SocketAddr, topic: String) -> Result<Operation> {
     Ok(Box::new(move |number| {
         let instance = format!("{topic}.{number}");

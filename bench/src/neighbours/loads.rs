@@ -1,6 +1,6 @@
 //! The noisy neighbours. Each has its own client id, and one thread per client.
 //!
-//! The broker may throttle or reject a load. Its clients then keep going, and reconnect if necessary.
+//! The broker may throttle or reject a load. The load's clients then keep going, and reconnect if necessary.
 
 use std::fmt;
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -20,7 +20,7 @@ use corelog_rig::{kafka, os};
 use super::Arguments;
 use super::target::Target;
 
-/// The topic with old records. Each cold reader has one of its partitions.
+/// The topic with old records. Each cold reader reads one of its partitions.
 const BACKLOG: &str = "backlog";
 /// A second topic with the same records, stored only in the bucket.
 const ARCHIVE: &str = "archive";
@@ -28,7 +28,7 @@ const BACKLOG_PARTITIONS: i32 = 50;
 const BACKLOG_BATCH_RECORDS: u32 = 100;
 const RECORD: [u8; 1_000] = [7; 1_000];
 const BACKLOG_BATCH_BYTES: usize = BACKLOG_BATCH_RECORDS as usize * RECORD.len();
-/// The topic used by the loads that flood the broker with groups and ids.
+/// The topic for the loads that flood the broker with groups and ids.
 const WIDE: &str = "wide";
 const WIDE_PARTITIONS: i32 = 200;
 /// The topic that receives all large or expensive batches.
@@ -65,8 +65,8 @@ pub enum Load {
 }
 
 impl Load {
-    /// Open file limit for this load. The limit is generous, because the broker inherits it and lets one application
-    /// use only a share of it.
+    /// Open file limit for this load. The limit is generous because the broker inherits it, and allows each application
+    /// only a share of that limit.
     pub fn open_files(self) -> u64 {
         20 * self.clients() as u64
     }
@@ -85,7 +85,7 @@ impl Load {
     }
 }
 
-/// A broker that has the topics of the loads.
+/// A broker on which the loads' topics have been created.
 pub struct Loads {
     address: SocketAddr,
     idle_topics: Vec<String>,
@@ -117,7 +117,8 @@ impl Loads {
         }
 
         let mut connection = Connection::open(address, "setup")?;
-        // The first coordinator lookup creates the coordinator's topic, so do one for groups and one for transactions.
+        // The first coordinator lookup creates the coordinator's topic, so do one lookup for groups and one for
+        // transactions.
         for key_type in [0, 1] {
             connection.call(&FindCoordinatorRequest {
                 key: "setup".into(),
@@ -138,7 +139,7 @@ impl Loads {
         Ok(Self { address, idle_topics, backlog_batches })
     }
 
-    /// Runs a load for as long as `measure` takes.
+    /// Runs a load until `measure` returns.
     pub fn during(&self, load: Load, measure: impl FnOnce() -> Result<()>) -> Result<Served> {
         let application = &Application {
             loads: self,
@@ -261,8 +262,8 @@ impl Application<'_> {
         Ok(connection)
     }
 
-    /// Sends the load over one connection. Most loads continue until the connection fails, and `stop` ends them by
-    /// making it fail.
+    /// Sends the load over one connection. Most loads continue until the connection fails. To end them, `stop` breaks
+    /// the connection.
     fn use_connection(&self, mut connection: Connection, client: i32) -> Result<()> {
         let connection = &mut connection;
         loop {
@@ -305,7 +306,8 @@ impl Application<'_> {
         Ok(())
     }
 
-    /// Reads one partition once. All batches have the same size, so the length of a response gives the next offset.
+    /// Reads one partition once. All batches have the same size, so the next offset can be computed from the length of
+    /// a response.
     fn read_backlog(&self, connection: &mut Connection, topic: &str, partition: i32) -> Result<()> {
         let mut batches = 0;
         while batches < self.loads.backlog_batches {

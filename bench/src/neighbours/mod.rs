@@ -2,7 +2,7 @@
 //! The broker has default settings, with no quotas and no logins, so it can distinguish the applications only by client
 //! id.
 //!
-//! `victim` measures the activities defined in `native_victim` and `kafka_victim`, and `loads` has the noisy
+//! `victim` measures the activities defined in `native_victim` and `kafka_victim`, and `loads` defines the noisy
 //! neighbours. Everything except the native victim speaks the Kafka protocol through the rig, so the same command also
 //! runs against Kafka. Latencies are reported but not enforced. The command fails on errors, lost or duplicated
 //! records, and excessive memory use.
@@ -40,8 +40,8 @@ pub struct Arguments {
     /// Reserve the last of two or more shards as a pool with this name, and create the victim's topics in it. The loads' clients stay off its core
     #[arg(long, value_name = "NAME", conflicts_with = "kafka")]
     pool: Option<String>,
-    /// Measure this Kafka broker instead. It must be a single broker without topics, and the command leaves its topics
-    /// and groups behind
+    /// Measure this Kafka broker instead. It must be a single broker without topics. The command does not delete the
+    /// topics and groups that it creates
     #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["broker", "shard_mib", "shards"])]
     kafka: Option<SocketAddr>,
     /// Process id of that Kafka broker, used to report its memory
@@ -56,17 +56,17 @@ pub struct Arguments {
     /// Number of idle topics
     #[arg(long, default_value_t = 10_000)]
     topics: usize,
-    /// Old records for the readers and the frozen consumers, in MB
+    /// Size of the old records that the readers and the frozen consumers fetch, in MB
     #[arg(long, default_value_t = 500)]
     backlog_mb: usize,
 }
 
-/// The victim's p99 under a load is marked as slow if it exceeds both this multiple of its p99 alone and
-/// [`P99_NANOS_MIN`].
+/// The victim's p99 under a load is marked as slow if it is more than this many times the p99 without a load, and also
+/// exceeds [`P99_NANOS_MIN`].
 const P99_RATIO_MAX: u64 = 3;
 const P99_NANOS_MIN: u64 = 10_000_000;
 
-/// How long after the victim's last record the broker keeps throttling bulk producers.
+/// After the victim's last record, the broker keeps throttling bulk producers for this long.
 const VICTIM_FORGOTTEN_AFTER: Duration = Duration::from_secs(2);
 
 /// Open file limit for a run with only small loads.
@@ -84,7 +84,7 @@ pub fn run(arguments: &Arguments, folder: &Path) -> Result<bool> {
         chosen.retain(|load| *load != Load::BucketReaders || arguments.kafka.is_none());
     }
 
-    // The loads run one after another, so the largest one determines the limit.
+    // The loads run one after another, so the largest load determines the limit.
     let open_files = chosen.iter().map(|load| load.open_files()).fold(OPEN_FILES_MIN, u64::max);
     os::demand_open_files(open_files)?;
 

@@ -13,7 +13,7 @@ use corelog_rig::{bucket, os};
 
 use super::Arguments;
 
-/// The counter that holds the CPU time of a shard's longest step in the last 30 to 60 s.
+/// The counter that holds the CPU time of a shard's longest step during the last 30 to 60 s.
 const LONGEST_STEP: &str = "driver_step_longest_us";
 
 pub enum Target {
@@ -25,7 +25,8 @@ pub enum Target {
 #[derive(Clone)]
 pub struct VictimPool {
     pub name: String,
-    /// The pool's core, if the victim's clients run there too because all other cores are busy with shards and loads.
+    /// The pool's core, if the victim's clients must run there too. They must if all other cores are busy with shards
+    /// and loads.
     pub client_core: Option<usize>,
 }
 
@@ -109,7 +110,7 @@ impl Target {
         brokers.addresses().first().copied()
     }
 
-    /// The most memory that the process may use: its idle size plus 1.25 times its budgets.
+    /// The most memory that the process may use: its memory use when idle, plus 1.25 times its budgets.
     pub fn bytes_max(&self) -> Option<u64> {
         let Self::Corelog { bytes_max, .. } = self else { return None };
         Some(*bytes_max)

@@ -122,8 +122,8 @@ impl Victim {
 
     /// Runs all activities for this long.
     pub fn work(&mut self, length: Duration) -> Result<()> {
-        // Pin this thread first, so that the activity threads inherit its core. On a core that a load saturates they
-        // would start late, which would be counted as broker latency.
+        // Pin this thread first, so that the activity threads inherit its core. On a core that is saturated by a load,
+        // they would start late, and the delay would count as broker latency.
         let pool = self.pool.clone();
         on_victim_core(pool.as_ref(), || self.work_here(length))
     }
@@ -225,8 +225,8 @@ fn read_back(address: SocketAddr, topic: &str) -> Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Checks the numbers stored in a topic. All numbers below `acknowledged` must be present, and any anomaly other than a
-/// duplicate is an error.
+/// Checks the numbers stored in a topic. All numbers below `acknowledged` must be present. Duplicates are counted, and
+/// any other anomaly is an error.
 fn count_duplicates(stored: Vec<u64>, acknowledged: u64) -> Result<u64> {
     let stream = Stream { topic: 0, keys: 0, level: Durability::QuorumDurable };
     let mut history = History::new(0, &[stream]).streaming();

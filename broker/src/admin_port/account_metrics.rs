@@ -1,4 +1,4 @@
-//! Exports the resources that accounts share, and their largest holders.
+//! Exports metrics for the resources that are shared among accounts, and for the largest holders of each resource.
 //!
 //! Clients choose the account names, so only a few accounts get their own series.
 

@@ -19,8 +19,8 @@ pub enum Target<'a> {
     Transaction(&'a str),
 }
 
-/// The names of the actions that this viewer may take. `protocol/WIRE.md` lists the permissions that their requests
-/// need.
+/// The names of the actions that this viewer may take. `protocol/WIRE.md` lists the permissions that the corresponding
+/// requests need.
 pub fn allowed(site: &Site, viewer: &Viewer, target: Target<'_>) -> Actions {
     let rights = viewer.rights();
     let actions = match target {

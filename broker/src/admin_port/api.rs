@@ -1,8 +1,8 @@
 //! The paths under `/api/`: the operations of `corelog_admin`, the console's views, and the OpenAPI document for both.
 //!
-//! An operation runs through an ordinary client that has logged in as the viewer, so the shards check its permissions
-//! and audit it, just as they do for the command line. A view may use this broker's caches and reports, so it checks
-//! permissions itself.
+//! An operation runs through an ordinary client that has logged in as the viewer, so the shards check the viewer's
+//! permissions and audit the operation, just as they do for the command line. A view may use this broker's caches and
+//! reports, so the view must check permissions itself.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -22,7 +22,7 @@ use super::{
 
 pub const PREFIX: &str = "/api/";
 
-/// Timeout for each request that a change makes. The timeout is longer than an election takes.
+/// Timeout for each request that is sent while making a change. The timeout is longer than an election takes.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Rows in one page of a list.
 const ROWS: usize = 50;
@@ -109,8 +109,8 @@ pub fn answer(site: &Arc<Site>, request: &Request, viewer: &Viewer) -> Result<Re
     Ok(Response::ok(JSON, body))
 }
 
-/// Parses the query string of a change request. An unknown parameter such as `dry_run` must not be ignored, even if it
-/// has no value.
+/// Parses the query string of a change request. An unknown parameter such as `dry_run` must not be ignored, even if the
+/// parameter is given without a value.
 fn consent_of(query: &str) -> Result<Consent, corelog_admin::Error> {
     match query {
         "confirm=true" => Ok(Consent::Given),

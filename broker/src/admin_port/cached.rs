@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use super::lock;
 use super::server::spawn;
 
-/// How long a request waits for the load that it started.
+/// How long a request waits for a load that the request itself started.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// A value is cached for this many times as long as it took to load, within the bounds below.
+/// A value is cached for its load time multiplied by this factor, clamped to the bounds below.
 const KEEP_FACTOR: u32 = 20;
 const KEEP_MIN: Duration = Duration::from_secs(2);
 const KEEP_MAX: Duration = Duration::from_secs(30);
@@ -40,13 +40,13 @@ impl Load {
 }
 
 impl<T: Send + Sync + 'static> Cached<T> {
-    /// Makes the next request load the value again, because it has changed.
+    /// Makes the next request load the value again, because the value has changed.
     pub fn expire(&self) {
         let mut slot = lock(&self.0.0);
         slot.load = if slot.load.is_running() { Load::RunningOutdated } else { Load::Due };
     }
 
-    /// Returns the result of the latest completed load, or `None` if there is none or it failed.
+    /// Returns the result of the latest completed load, or `None` if no load has completed or the latest one failed.
     pub fn get(&self, load: impl FnOnce() -> Option<T> + Send + 'static) -> Option<Arc<T>> {
         let (slot, loaded) = &*self.0;
         let mut slot = lock(slot);

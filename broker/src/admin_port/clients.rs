@@ -1,10 +1,11 @@
-//! Ordinary clients, through which the admin port reads records, offsets and sizes of the whole cluster.
+//! Ordinary clients that the admin port uses to read records, offsets and sizes from across the cluster.
 //!
 //! Most clients live for one request. Their number is bounded, so slow requests cannot exhaust the broker's memory or
 //! the threads that probes need.
 //!
-//! With a cluster key, a client logs in as the viewer, so the shards check its requests like any others. Only the
-//! clients that fill the shared caches, and those of `Site::ask_brokers`, act for the broker itself.
+//! With a cluster key, a client logs in as the viewer, so the shards check its requests like any others. Only two kinds
+//! of client act on behalf of the broker itself: those that fill the shared caches, and those that `Site::ask_brokers`
+//! uses.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
@@ -23,7 +24,8 @@ use crate::own_client;
 
 /// Timeout for one request to the cluster.
 pub const PATIENCE: Duration = Duration::from_secs(2);
-/// After this time, a list is returned incomplete, because during an outage each of its rows would wait for a timeout.
+/// After this time, a list is returned even if it is incomplete, because during an outage each row would wait for a
+/// timeout.
 pub const LIST_TIME_MAX: Duration = Duration::from_secs(5);
 const CLIENTS_MAX: usize = 16;
 /// An operation occupies one of the few clients, so it needs a time limit.
@@ -32,8 +34,8 @@ const OPERATION_TIME_MAX: Duration = Duration::from_secs(60);
 pub struct Clients {
     own_address: SocketAddr,
     keyring: Option<Arc<Keyring>>,
-    /// Each open client holds a permit, which names its user. `None` stands for the broker itself, or a cluster without
-    /// a key.
+    /// Each open client holds a permit, which names its user. The user is `None` if the client acts for the broker
+    /// itself, or if the cluster has no key.
     permits: Mutex<Vec<Weak<Option<Principal>>>>,
     count_max: usize,
 }
@@ -73,8 +75,8 @@ impl Clients {
 
     /// Like [`Self::open_for`], but with a different timeout for requests and records.
     pub fn open_for_change(&self, viewer: &Viewer, patience: Duration) -> Result<OpenClient> {
-        // Compress, because a dead letter may have been stored compressed, and the requeued job could exceed the batch
-        // limit otherwise.
+        // Compress, because the dead letter may have been stored compressed. Without compression, the requeued job
+        // could exceed the batch limit.
         let builder = self.builder_for(viewer)?.compression(Compression::Zstd);
         self.start(
             self.own_address,
@@ -92,8 +94,8 @@ impl Clients {
         })
     }
 
-    /// Starts a client connected to this broker, with all permissions. Its results must be filtered before a viewer
-    /// gets them.
+    /// Starts a client connected to this broker, with all permissions. The client's results must be filtered before
+    /// they are shown to a viewer.
     pub fn open_as_broker(&self) -> Result<OpenClient> {
         self.open_as_broker_at(self.own_address)
     }

@@ -17,7 +17,7 @@ results! {
     struct ClientsView(page: Page<Connection>, omitted: usize, unreachable: Vec<u32>, accounts: Vec<Account>) {
         #[serde(flatten)]
         page: Page<Connection>,
-        /// Number of less active connections that are omitted and can be found only with a filter.
+        /// Number of less active connections that were omitted from the list. They can be found only with a filter.
         omitted: usize,
         /// The brokers that did not respond.
         unreachable: Vec<u32>,
@@ -26,7 +26,7 @@ results! {
     }
 }
 
-/// Queries each reachable broker directly, which needs no quorum.
+/// Queries each reachable broker directly, so no quorum is needed.
 pub fn list(
     site: &Arc<Site>,
     viewer: &Viewer,

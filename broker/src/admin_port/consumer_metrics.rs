@@ -1,5 +1,5 @@
-//! Exports the groups that this broker coordinates, and the queues whose first partition it leads. Those that are
-//! furthest behind come first, and the rest are only counted.
+//! Exports the groups that this broker coordinates, and the queues whose first partition it leads. The groups and
+//! queues that are furthest behind come first, and the rest are only counted.
 
 use std::sync::Arc;
 
@@ -34,14 +34,15 @@ impl OwnConsumers {
         let topics = topic_names(&results, &results.reporter.queue_topics);
         drop(results);
         // Keep the client for the next load, because each login adds a line to the audit log. Replace the client after
-        // a failure, which may have been caused by a certificate from before a key rotation.
+        // a failure, because the failure may mean that its certificate predates a key rotation.
         let kept = lock(&site.consumers_client).take();
         if homes.is_empty() && topics.is_empty() {
             return Ok(Self::default());
         }
         let session = kept.map_or_else(|| site.clients.open_as_broker(), Ok)?;
         let admin = &session.admin;
-        // A coordinator partition that does not respond has lost its leader, and the next leader exports its groups.
+        // If a coordinator partition does not respond, it has lost its leader. The next leader will export that
+        // partition's groups.
         let by_home: Vec<_> =
             homes.into_iter().map(|home| admin.list_groups_of_home(home)).collect();
         let has_all_homes = by_home.iter().all(Result::is_ok);
@@ -70,7 +71,7 @@ impl OwnConsumers {
     }
 }
 
-/// The `__groups` partitions that this broker leads. Empty if it coordinates no group.
+/// The `__groups` partitions that this broker leads. Empty if the broker coordinates no group.
 fn homes_with_groups(results: &Results) -> Vec<u32> {
     let Results { view, reporter, .. } = results;
     let has_groups = reporter.inventories.iter().any(|it| !it.groups.is_empty());

@@ -28,7 +28,8 @@ impl Exposition {
         self
     }
 
-    /// Writes how many of `count` subjects, such as topics, are omitted from the series.
+    /// Writes the number of subjects, such as topics, that are omitted from the series. `count` is the total number of
+    /// subjects.
     pub fn omitted(&mut self, family: Family, count: usize, count_max: usize) {
         self.family(family).sample(&[], count.saturating_sub(count_max));
     }

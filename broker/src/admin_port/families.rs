@@ -1,5 +1,5 @@
-//! Declares the metric families of `/metrics`, so that the reference also lists those that a broker exports only some
-//! of the time. The shard counters have their own table, in `shard_metrics.rs`.
+//! Declares the metric families of `/metrics`, so that the reference can list every family, even one that a broker does
+//! not always export. The shard counters have their own table, in `shard_metrics.rs`.
 
 #[derive(Clone, Copy, Debug)]
 pub struct Family {

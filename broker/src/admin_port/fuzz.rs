@@ -8,8 +8,8 @@ use super::host;
 use super::http::Request;
 use super::login::{Form, check_origin, cookie_key, cookie_name};
 
-/// Passes an input to each parser that runs before a login. Returns whether the input has a cookie, a password or a
-/// login form.
+/// Passes an input to each parser that runs before a login. Returns whether the input contains a cookie, a password or
+/// a login form.
 ///
 /// # Panics
 /// If the input reveals a bug.

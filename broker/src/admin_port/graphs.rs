@@ -42,7 +42,7 @@ pub struct GraphsQuery {
     shard: u16,
 }
 
-/// Each list of points has one point per step. A point is null if its value is unknown.
+/// Each series has one point per step. A point is null if its value is unknown.
 #[derive(Default, Serialize, JsonSchema)]
 pub struct Graphs {
     first_ms: u64,
@@ -87,7 +87,7 @@ results! {
     }
 }
 
-/// The graphs of the cluster, or of the core, topic, group or queue that the query names.
+/// The graphs of the cluster. If the query names a core, topic, group or queue, returns its graphs instead.
 pub fn graphs(site: &Arc<Site>, viewer: &Viewer, query: GraphsQuery) -> Result<Graphs> {
     viewer.require_reports()?;
     let view = site.view()?;
@@ -144,7 +144,7 @@ fn add_busiest(answer: &mut Graphs, lines: &Lines, time_series: &TimeSeries, vie
     answer.queues = queues.take(LINES_MAX).collect();
 }
 
-/// The cores that lead the partitions of a topic now.
+/// The cores that currently lead a topic's partitions.
 fn leading_cores(view: &View, topic: &str) -> BTreeSet<Core> {
     let assignments = view.topic(topic).into_iter().flat_map(|topic| &topic.assignments);
     let cores = assignments.filter_map(|assignment| {
@@ -222,7 +222,7 @@ pub struct MomentQuery {
     time: u64,
 }
 
-/// The slowest requests of the slot that contains the parameter `time`, and their causes as `corelog why-slow` ranks them.
+/// The slowest requests in the slot that contains `time`. Their causes are ranked as in `corelog why-slow`.
 pub fn moment(site: &Arc<Site>, viewer: &Viewer, query: MomentQuery) -> Result<Moment> {
     viewer.require_reports()?;
     let slot = query.time / SLOT_MS;

@@ -21,7 +21,7 @@ use super::viewer::Viewer;
 
 const TOPICS_PER_GROUP_MAX: usize = 10;
 
-/// The topics in which a group is furthest behind, and the sum of the rest as "(other)".
+/// The topics in which a group is furthest behind. The lag of the remaining topics is summed up as "(other)".
 pub fn worst_topics(group: &RankedGroup) -> Vec<(&str, Lag)> {
     let mut topics: Vec<_> =
         group.topics.iter().flatten().map(|(name, lag)| (name.as_str(), *lag)).collect();

@@ -18,7 +18,7 @@ const HEADERS_MAX: usize = 100;
 
 pub const JSON: &str = "application/json";
 
-/// The content security policy allows only the console's own files, and forbids scripts from turning text into markup.
+/// The content security policy allows only the console's own files, and prevents scripts from turning text into markup.
 const HEADERS: &str = "Cache-Control: no-store\r\nConnection: close\r\n\
     Content-Security-Policy: default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     object-src 'none'; require-trusted-types-for 'script'\r\n\

@@ -27,8 +27,8 @@ use super::lock;
 use super::sessions::{LIFETIME, Session, SessionKey, Sessions};
 use super::viewer::Viewer;
 
-/// Login rate limit for an address with many failed attempts. An attempt that comes too early is refused, because
-/// delaying it would tie up one of the port's few threads.
+/// Login rate limit for an address with many failed attempts. An early attempt is refused rather than delayed, because
+/// a delay would tie up one of the port's few threads.
 const SLOWDOWN: Slowdown = Slowdown { interval: Nanos::from_secs(2), delay_max: Nanos(0) };
 
 /// This port's authentication mechanisms, as named in the audit log.
@@ -133,8 +133,8 @@ impl Logins {
         Ok(Viewer { subject, view, login: Some(login), token: session.map(|it| it.token.clone()) })
     }
 
-    /// Audits a request that is forged, or whose sender lacks a permission. Only requests for existing paths can be
-    /// denied.
+    /// Audits a request that was denied because it is forged or because its sender lacks a permission. A request can be
+    /// denied only if its path exists.
     pub fn audit_denial(&self, request: &Request, viewer: &Viewer, reason: &str) {
         let mechanism =
             if matches!(viewer.login, Some(Login::Token(_))) { BEARER } else { PASSWORD };
@@ -164,7 +164,7 @@ impl Logins {
         self.audit.record(AuditEvent::new(actor, "login", result, failure.unwrap_or_default()));
     }
 
-    /// Returns a session unless it has expired or its password is no longer valid.
+    /// Looks up a session. Returns `None` if the session has expired or its password is no longer valid.
     fn session(&self, key: SessionKey, view: &View) -> Option<Arc<Session>> {
         let session = lock(&self.sessions).get(key, Instant::now())?;
         let credentials = view.access().credentials(session.principal.user_name()?)?;
@@ -234,7 +234,8 @@ fn actor(address: IpAddr, principal: Option<&Principal>, mechanism: &'static str
 /// Accepts a change that comes from the console's own page or from a script. `token` is the token of the request's
 /// session.
 pub fn check_change(request: &Request, token: Option<&SecretString>) -> Result<()> {
-    // Browsers send `Origin` with every POST, so a request with neither that header nor a session comes from a script.
+    // Browsers send `Origin` with every POST. If a request has no `Origin` and no session, it therefore comes from a
+    // script.
     if token.is_none() && request.header("origin").is_none() {
         return check_media_type(request);
     }
@@ -273,7 +274,7 @@ fn matching_credential(view: &View, user: &str, password: &str) -> Option<Creden
             return found.map(|credential| credential.id);
         }
     }
-    // Make an unknown user take as long to reject as a wrong password.
+    // Spend as much time on rejecting an unknown user as on rejecting a wrong password.
     let salt = [0; SALT_BYTES];
     std::hint::black_box(Verifier::from_password(
         Mechanism::Sha256,
@@ -284,7 +285,8 @@ fn matching_credential(view: &View, user: &str, password: &str) -> Option<Creden
     None
 }
 
-/// Refuses a POST that may be a cross-site request. Returns whether the browser uses HTTPS, possibly to a proxy.
+/// Refuses a POST that may be a cross-site request. Returns whether the browser connected over HTTPS, either directly
+/// or to a proxy.
 pub(super) fn check_origin(request: &Request) -> Result<bool> {
     check_media_type(request)?;
     match request.header("origin").and_then(|it| it.split_once("://")) {
@@ -293,8 +295,8 @@ pub(super) fn check_origin(request: &Request) -> Result<bool> {
     }
 }
 
-/// Browsers share cookies between all ports of a host, so the name includes the port to separate the consoles of
-/// different brokers.
+/// The cookie's name. Browsers share cookies between all ports of a host, so the name includes the port to keep the
+/// consoles of different brokers separate.
 pub(super) fn cookie_name(request: &Request) -> String {
     let port = request.host().rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
     format!("corelog-session-{}", port.unwrap_or(0))

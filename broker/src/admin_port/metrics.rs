@@ -1,5 +1,5 @@
-//! The `/metrics` page. Each broker exports only its own work, so a sum over brokers counts nothing twice. The only
-//! cluster-wide metrics are health, disk quotas, tiered storage state, and the broker and topic counts.
+//! The `/metrics` page. Each broker exports metrics only for its own work, so a sum over brokers counts nothing twice.
+//! The only cluster-wide metrics are health, disk quotas, tiered storage state, and the broker and topic counts.
 
 use std::sync::Arc;
 use std::time::SystemTime;

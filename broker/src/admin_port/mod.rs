@@ -150,7 +150,7 @@ impl Site {
         })
     }
 
-    /// Probes need no login, so with a cluster key they respond with a single word that reveals no names.
+    /// Probes need no login. If the cluster has a key, the response is therefore a single word that reveals no names.
     fn probe_response(
         &self,
         probe: Result<Probe, NoResult>,
@@ -212,7 +212,7 @@ impl Site {
     /// The current metadata, if its users and ACL rules can be trusted. The monitor's copy may be a second old.
     fn login_view(&self) -> Result<Arc<View>> {
         let view = self.monitor.current_view()?;
-        // Damaged metadata may lack a revocation.
+        // Damaged metadata may be missing a revocation.
         if view.is_incomplete() {
             return Err(HttpError::MetadataDamaged);
         }

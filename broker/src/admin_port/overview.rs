@@ -109,8 +109,8 @@ pub struct BrokerRow {
     state: &'static str,
     version: Option<Box<str>>,
     io_backend: Option<Box<str>>,
-    /// The lanes that this broker leads. Null without a quorum, because the metadata then still lists leaders that have
-    /// failed.
+    /// The lanes that this broker leads. Null if there is no quorum, because the metadata would still list failed
+    /// brokers as leaders.
     leads: Option<Vec<u32>>,
     replicas: usize,
     rates: Option<Rates>,

@@ -22,7 +22,7 @@ use super::clients::LIST_TIME_MAX;
 use super::http::{HttpError, Result};
 use super::viewer::Viewer;
 
-/// Maximum number of unfinished jobs, oldest first, on a queue's page.
+/// Maximum number of unfinished jobs on a queue's page. The oldest are listed first.
 const JOBS_MAX: u32 = 50;
 
 results! {
@@ -69,8 +69,8 @@ results! {
 /// The queues of some topics.
 #[derive(Debug, Default)]
 pub struct QueueList {
-    /// The queues, sorted by how long the next record has been due, then by the number of waiting records, both
-    /// descending.
+    /// The queues, with the most overdue next record first. Among equally overdue queues, the one with the most waiting
+    /// records comes first.
     pub queues: Vec<QueueSum>,
     /// The topics for which no response arrived in time.
     pub unknown_topics: Vec<String>,

@@ -1,6 +1,6 @@
-//! A thread that adds the health reports to the time series once a second. It also supplies this broker's group and
-//! queue backlogs for the reports, and expires idle scans. While nobody has the console open, this is the console's
-//! only background work.
+//! A thread that adds the health reports to the time series once a second. It also expires idle scans, and supplies
+//! this broker's group and queue backlogs for the reports. While nobody has the console open, this thread does the
+//! console's only background work.
 
 use std::io;
 use std::sync::Arc;

@@ -38,7 +38,7 @@ pub struct AdminPort {
 }
 
 impl AdminPort {
-    /// `broker` is the bound address for clients. Returns `None` if the port is disabled.
+    /// `broker` is the address on which the broker listens for clients. Returns `None` if the admin port is disabled.
     pub fn open(
         config: &Config,
         broker: SocketAddr,
@@ -166,6 +166,6 @@ fn serve(socket: &TcpStream, peer: IpAddr, site: &Arc<Site>, keyring: Option<&Ke
         true => Err(HttpError::TlsRequired),
         false => request.and_then(|it| site.answer(&it)),
     };
-    // Fails if the client has disconnected, which needs no action.
+    // The write fails if the client has disconnected. That error can be ignored.
     _ = response.unwrap_or_else(Response::from).write(stream, method);
 }

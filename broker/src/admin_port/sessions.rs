@@ -19,7 +19,7 @@ const SESSIONS_PER_USER_MAX: usize = 32;
 /// A user whose password has been verified.
 pub struct Session {
     pub principal: Principal,
-    /// The admin port's clients log in with this password.
+    /// The password with which the admin port's clients log in.
     pub password: SecretString,
     /// The session is valid only as long as this credential is.
     pub credential: CredentialId,
@@ -33,9 +33,9 @@ pub struct Session {
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub enum SessionKey {
     Cookie([u8; 32]),
-    /// A scraper sends its password with each request, and its session avoids repeating PBKDF2. The session is valid
-    /// for one address only, because otherwise any address could test guesses against the table and bypass the
-    /// throttle.
+    /// A scraper sends its password with each request, so a session saves the broker from running PBKDF2 every time.
+    /// The session is valid for one address only, because otherwise a client at any address could bypass the throttle
+    /// by testing guesses against the table.
     Basic([u8; 32], IpAddr),
 }
 

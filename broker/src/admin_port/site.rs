@@ -35,7 +35,8 @@ pub struct Site {
     pub clients: Clients,
     pub scans: Scans,
     pub time_series: Mutex<TimeSeries>,
-    // All viewers share the caches, so the broker fills the caches under its own identity and filters each response.
+    // All viewers share the caches, so the broker fills the caches under its own identity and then filters each
+    // response for its viewer.
     pub topic_bytes: Cached<BTreeMap<TopicId, u64>>,
     pub group_list: Cached<Vec<RankedGroup>>,
     pub queue_list: Cached<QueueList>,
@@ -69,8 +70,8 @@ impl Site {
         }
     }
 
-    /// This broker's latest metadata, which reflects the result of an action immediately. It may be stale without a
-    /// quorum.
+    /// This broker's latest metadata, which reflects the result of an action immediately. If there is no quorum, the
+    /// metadata may be stale.
     pub fn view(&self) -> Result<Arc<View>> {
         self.monitor.current_view().or_else(|_| Ok(Arc::clone(&self.monitor.results()?.view)))
     }
@@ -97,12 +98,12 @@ impl Site {
         Ok(own.is_some_and(|report| report.membership == Membership::Member))
     }
 
-    /// Fails immediately without a quorum, whereas a request to the cluster would wait for its timeout.
+    /// Fails immediately if there is no quorum. A request to the cluster would fail only after its timeout.
     pub fn require_quorum(&self) -> Result<()> {
         if self.has_quorum()? { Ok(()) } else { Err(HttpError::NoQuorum) }
     }
 
-    /// The address at which the clients of this broker reach it.
+    /// The address that this broker's own clients use to reach it.
     pub fn broker_address(&self) -> Result<SocketAddr> {
         let results = self.monitor.results()?;
         let advertised =

@@ -25,8 +25,8 @@ impl<'a> Stream<'a> {
     /// Waits for the first byte, which distinguishes HTTP from HTTPS. `tls` returns the settings and the rate limit for
     /// the handshake, or `None` if HTTPS is not offered.
     ///
-    /// Returns `None` if the client sends nothing. Browsers open spare connections, and would mistake an early error
-    /// for the response to their next request.
+    /// Returns `None` if the client sends nothing. That case is not an error, because browsers open spare connections,
+    /// and would mistake an early error for the response to their next request.
     pub fn accept<'p>(
         socket: &'a TcpStream,
         tls: impl FnOnce() -> Option<(Arc<ServerConfig>, &'p Pace)>,

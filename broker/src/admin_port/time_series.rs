@@ -1,7 +1,8 @@
 //! Time series of the cluster's last hour, in ten-second slots, built from the health reports of all brokers.
 //!
-//! Every broker keeps its own time series in memory, so they need no quorum and survive the failure of other brokers.
-//! Their size is fixed: 360 data points for each core, and for at most 100 topics, 100 groups and 100 queues.
+//! Every broker keeps its own time series in memory, so the series need no quorum and survive the failure of other
+//! brokers. Each series has a fixed size of 360 data points. There is a series for every core, and for at most 100
+//! topics, 100 groups and 100 queues.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -70,14 +71,14 @@ impl<T> Series<T> {
         self.0.push_back((slot, point));
     }
 
-    /// Drops the data points that are an hour older than this slot. Returns whether any are left.
+    /// Drops the data points that are at least an hour older than this slot. Returns whether any are left.
     fn expire(&mut self, now: Slot) -> bool {
         while self.0.pop_front_if(|(slot, _)| *slot + SLOTS <= now).is_some() {}
         !self.0.is_empty()
     }
 }
 
-/// A data point with a weight, which decides whether its series is kept in a [`Busiest`].
+/// A data point with a weight. The weight decides whether a [`Busiest`] keeps the point's series.
 pub trait Weighted {
     fn weight(&self) -> f64;
 }
@@ -122,8 +123,9 @@ impl<Name: Ord + Clone, T: Weighted> Busiest<Name, T> {
         all.into_iter().map(|(name, tracked)| (name, &tracked.series))
     }
 
-    /// Adds the data points of a slot. A new name evicts the least busy name only if the new name has twice the weight.
-    /// Otherwise, names with the same load would keep replacing each other, and none would build up a time series.
+    /// Adds the data points of a slot. A new name evicts the least busy name only if the new name has more than twice
+    /// the weight. Otherwise, names with the same load would keep replacing each other, and none would build up a time
+    /// series.
     fn push(&mut self, slot: Slot, mut points: BTreeMap<Name, T>) {
         self.0.retain(|name, tracked| {
             let point = points.remove(name);
@@ -185,7 +187,7 @@ struct Meter {
     slowest: Option<SlowRequest>,
     /// End time of the latest reported request.
     latest_end_ms: u64,
-    /// Requests that ended up to this time belong to an earlier slot.
+    /// A request that ended at or before this time belongs to an earlier slot.
     counted_until_ms: u64,
 }
 
@@ -364,7 +366,7 @@ impl Load {
             count = count.saturating_add(*requests);
             cumulative.insert(FIRST_BOUND_US << index, count);
         }
-        // An interpolation within the last bucket may exceed the slowest request.
+        // Interpolating within the last bucket may yield a latency above that of the slowest request.
         let time = |share: f64| {
             let time_us = time_of_rank(&cumulative, share * count as f64) as u32;
             (count > 0).then(|| time_us.min(self.max_us.unwrap_or(u32::MAX)))
@@ -434,7 +436,7 @@ mod tests {
         let busy = TopicId(9_999);
         for second in (0..2 * SLOTS * 10).step_by(5) {
             let mut report = report(second, second);
-            // New topics keep appearing in addition to the first hundred, with the same load.
+            // In addition to the first hundred topics, new topics with the same load keep appearing.
             let equal = (0..100).chain(second + 10_000..second + 10_100).take(if second < 10 {
                 100
             } else {

@@ -128,8 +128,8 @@ pub fn list(
     Ok(TopicsView::of(page, site.has_quorum()?, actions::allowed(site, viewer, Target::Topics)))
 }
 
-// Unlike an operation's input, this struct accepts unknown fields, because the console sends all of its page's
-// parameters.
+// Unlike an operation's input, this struct accepts unknown fields, because the console sends all parameters of the
+// current page.
 #[derive(Deserialize, JsonSchema)]
 pub struct TopicQuery {
     /// Name of the topic.

@@ -1,4 +1,4 @@
-//! Exports traffic and size by topic, partition and lane, and the lag of replicas.
+//! Exports replica lag, and the traffic and size of each topic, partition and lane.
 //!
 //! At most `admin.series_max` items of each kind are exported: those with the most bytes transferred and stored. That
 //! order changes slowly, so the series are stable.

@@ -17,7 +17,7 @@ pub struct Viewer {
     pub subject: Subject,
     /// The metadata when the request arrived. Empty if the cluster has no key.
     pub view: Arc<View>,
-    /// Credentials for the clients that act on behalf of this viewer. None if the cluster has no key.
+    /// Credentials for the clients that act on this viewer's behalf. `None` if the cluster has no key.
     pub login: Option<Login>,
     /// The token, if the session is cookie-based.
     pub token: Option<SecretString>,
@@ -58,7 +58,7 @@ corelog_admin::results! {
         cluster: String,
         broker: u32,
         principal: Option<String> = viewer.principal().map(|principal| principal.as_str().into()),
-        /// A POST with the session's cookie needs this value in `X-Corelog-Token`.
+        /// A POST that carries the session's cookie must also carry this value in `X-Corelog-Token`.
         token: Option<String> = viewer.token.as_ref().map(|token| token.expose_secret().into()),
         rights: PageRights = PageRights::of(viewer),
     }

@@ -1,6 +1,6 @@
-//! Attributes the latency of a slow request to causes. An interfering event is blamed for at most the time that it
-//! overlapped with the request, and only for time spent in the stages that it can delay. The rest of each stage is
-//! attributed to the resource that the stage waits for.
+//! Attributes the latency of a slow request to causes. The time attributed to an interfering event is limited to the
+//! event's overlap with the request, and to the stages that the event can delay. The rest of each stage is attributed
+//! to the resource that the stage waits for.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

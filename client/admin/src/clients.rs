@@ -31,8 +31,8 @@ results! {
     /// One account's resource usage across all brokers.
     struct Account(used: AccountUse) {
         account: String = used.account,
-        /// Percentage of the account's share in use, for the resource and shard where that percentage is highest. At
-        /// 100, the account's requests wait or are refused.
+        /// Percentage of the account's share that is in use. This is the maximum over all resources and shards. At 100,
+        /// the account's requests wait or are refused.
         share_percent: u8 = used.share_percent,
         /// Estimated CPU usage over the last few seconds. 100 is one core.
         work_percent: u32 = used.work_percent,

@@ -1,4 +1,4 @@
-//! The rule for destructive changes: a change that removes records, jobs, committed offsets or replicas reports how
+//! The rule for destructive changes: if a change removes records, jobs, committed offsets or replicas, it reports how
 //! many it removes, and runs only with consent.
 //!
 //! The rule applies even if the count is 0, because records may arrive a moment later, and a script that works on an
@@ -53,8 +53,8 @@ pub enum Consent {
 impl Consent {
     /// Succeeds if the change may run.
     pub fn check(self, preview: impl FnOnce() -> Result<Preview>) -> Result<()> {
-        // A preview needs responses from all leaders. An operator who deletes data during an outage must not have to
-        // wait for them.
+        // Skip the preview, because it needs responses from all leaders. An operator who deletes data during an outage
+        // must not have to wait for them.
         if self == Self::Given {
             return Ok(());
         }
@@ -72,7 +72,8 @@ impl Consent {
     }
 }
 
-/// Shows the consequences on stderr, and returns whether the operator has entered `word`. False without a terminal.
+/// Shows the consequences on stderr, and returns whether the operator has entered `word`. Returns false if there is no
+/// terminal.
 pub fn ask_at_terminal(consequences: impl fmt::Display, word: &str) -> bool {
     let mut answer = String::new();
     io::stdin().is_terminal()

@@ -14,7 +14,7 @@ pub struct ShardFigures {
     pub shard: u16,
     pub busy_percent: u64,
     pub stolen_percent: u64,
-    /// Batches that are waiting to be committed, or for space in a log.
+    /// Batches that are waiting for their commit or for space in a log.
     pub queue: u64,
     pub per_second: Rates,
     /// Produce latency inside the broker.
@@ -114,7 +114,7 @@ impl ShardFigures {
         after.shards.iter().map(|counters| of(counters.shard)).collect()
     }
 
-    /// Picks this shard's entries from its broker's topic loads.
+    /// Selects this shard's entries from the topic loads that the broker reported.
     pub fn set_topics(&mut self, loads: &[TopicLoad]) {
         let mut sums: BTreeMap<&str, TopicFigures> = BTreeMap::new();
         for load in loads.iter().filter(|load| load.shard.0 == self.shard) {

@@ -155,7 +155,8 @@ impl Operation for DescribeGroup {
 }
 
 input! {
-    /// Show the owner, the committed offset, the lag in records and in seconds, and the lost records of each partition.
+    /// For each partition, show the owner, the committed offset, the lag in records and in seconds, and the lost
+    /// records.
     pub struct ShowLag {
         /// Name of the group.
         pub group: String,
@@ -178,8 +179,8 @@ impl Operation for ShowLag {
                 ));
             }
 
-            // Warn if an open transaction is all that holds the group back, meaning that the group has read every
-            // record before it.
+            // Warn if the group is held back only by an open transaction, that is, if the group has read every record
+            // before that transaction.
             let open_count = lag.end.0.saturating_sub(lag.stable_end.0);
             if open_count > 0 && lag.lag == Some(open_count) {
                 held_back.push(HeldBack { topic, partition, stable_end: lag.stable_end });
@@ -193,7 +194,7 @@ impl Operation for ShowLag {
 }
 
 input! {
-    /// Set the committed offsets of a group without members.
+    /// Set a group's committed offsets. The group must have no members.
     #[command(group(ArgGroup::new("target").required(true)))]
     pub struct ResetGroup {
         /// Name of the group. It is created if necessary.
@@ -311,7 +312,7 @@ fn refusal_for_members(session: &Session, group: &str) -> Result<Preview> {
 }
 
 input! {
-    /// Remove a stuck member, so that other members get its partitions. A member that is still working rejoins.
+    /// Remove a stuck member, so that other members get its partitions. A member that is still working will rejoin.
     pub struct RemoveMember {
         /// Name of the group.
         pub group: String,
@@ -352,7 +353,7 @@ impl Change for RemoveMember {
 }
 
 input! {
-    /// Delete a group without members, and its committed offsets.
+    /// Delete a group and its committed offsets. The group must have no members.
     pub struct DeleteGroup {
         /// Name of the group.
         pub group: String,
@@ -383,7 +384,8 @@ impl Change for DeleteGroup {
 }
 
 input! {
-    /// Delete all groups that have no members and match every filter, or only their offsets for one topic.
+    /// Delete all groups that have no members and match every filter. Can instead delete only their offsets for one
+    /// topic.
     #[command(group(ArgGroup::new("filter").required(true).multiple(true)))]
     pub struct PruneGroups {
         /// Select groups that have had no members and no commits for this long, such as 1h.

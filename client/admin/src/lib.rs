@@ -1,5 +1,5 @@
-//! The operations of the command line, the console and the HTTP API. Each is declared here once, so all three accept
-//! the same input, ask for the same confirmation before they destroy data, and return the same JSON.
+//! The operations of the command line, the console and the HTTP API. Each operation is declared here once, so all three
+//! front ends accept the same input, ask for the same confirmation before they destroy data, and return the same JSON.
 //!
 //! An [`Operation`] is a struct. Its fields are the arguments of a command and the fields of an HTTP request, and its
 //! comments are the help texts of both. A [`Change`] also has a [`Preview`]. The front ends only parse and render.

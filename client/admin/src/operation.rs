@@ -25,7 +25,7 @@ pub trait Operation: Args + DeserializeOwned + JsonSchema {
 /// An operation that changes the cluster.
 pub trait Change: Operation {
     /// Describes what a run would destroy, without changing anything. There is no default implementation, so every new
-    /// change must provide one.
+    /// change must implement this method.
     fn preview(&self, session: &Session) -> Result<Preview>;
 
     /// Detects common mistakes that would make the cluster refuse the change. A real run leaves these checks to the
@@ -46,7 +46,7 @@ pub trait Change: Operation {
         self.run(session)
     }
 
-    /// Input that is not passed as an argument, as a line of JSON for the equivalent command.
+    /// Returns any input that the equivalent command reads from stdin instead of its arguments, as one line of JSON.
     fn standard_input(&self) -> Option<String> {
         None
     }
@@ -56,7 +56,7 @@ pub trait Change: Operation {
 pub enum Error {
     #[error(transparent)]
     Cluster(#[from] corelog::Error),
-    /// A change that processes the partitions one by one has failed partway through.
+    /// A change has failed partway through while processing the partitions one by one.
     #[error("{0}. Earlier partitions may be done: repeat the operation")]
     PartlyDone(corelog::Error),
     #[error("not confirmed, so nothing was changed")]
@@ -106,7 +106,7 @@ macro_rules! input {
 }
 pub(crate) use input;
 
-/// Declares results: structs that derive their JSON and its schema. Each line gives a field's name, type and value.
+/// Declares results: structs that derive their JSON and its schema. Each line specifies a field's name, type and value.
 ///
 /// ```text
 /// struct Disk(status: &DiskStatus) {
@@ -114,8 +114,8 @@ pub(crate) use input;
 /// }
 /// ```
 ///
-/// This gives a public struct with the field `failed`, and the constructor `Disk::of(status)`. A field without a value
-/// takes the argument of the same name.
+/// This generates a public struct with the field `failed`, and the constructor `Disk::of(status)`. A field without a
+/// value is initialized from the argument of the same name.
 #[macro_export]
 macro_rules! results {
     ($(

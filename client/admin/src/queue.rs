@@ -280,7 +280,7 @@ impl Change for AlterQueue {
 }
 
 input! {
-    /// Redeliver leased or retrying jobs immediately. An interrupted delivery is not counted.
+    /// Redeliver leased or retrying jobs immediately. An interrupted delivery does not count toward the delivery limit.
     pub struct ReleaseJobs {
         #[command(flatten)]
         #[serde(flatten)]
@@ -365,7 +365,7 @@ fn failure_of_whole_queue(error: corelog::Error) -> Error {
     if fails_at_once { Error::Cluster(error) } else { Error::PartlyDone(error) }
 }
 
-/// Edits individual jobs. Returns the number of edited jobs, and the positions of the rest.
+/// Edits individual jobs. Returns the number of edited jobs, and the positions of the jobs that were not edited.
 fn edit_each(
     session: &Session,
     jobs: &[JobPlace],
@@ -523,7 +523,7 @@ impl Change for RedriveJobs {
 input! {
     /// Delete a queue. Its topic stays, and finished jobs stay finished.
     ///
-    /// A topic with the policy `queue` then deletes the records that all its remaining queues have finished.
+    /// If the topic has the policy `queue`, a record is then deleted once all remaining queues have finished it.
     pub struct DeleteQueue {
         #[command(flatten)]
         #[serde(flatten)]

@@ -44,7 +44,7 @@ struct Selection {
     /// only to that user's clients.
     #[arg(long, value_name = "ID")]
     client: Option<String>,
-    /// A topic, or all topics with a prefix together, as in 'logs-*'.
+    /// A topic, or a prefix such as 'logs-*', which covers all matching topics together.
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
 }
@@ -101,7 +101,7 @@ impl Operation for ListQuotas {
     }
 }
 
-/// All quotas that cover a topic, or the most specific quota of each kind for a client.
+/// For a topic, returns all quotas that cover it. For a client, returns the most specific quota of each kind.
 fn in_force(quotas: &[Quota], entity: &QuotaEntity) -> Vec<Quota> {
     if let Some(wanted) = entity.topics() {
         let covers = |quota: &&Quota| {
@@ -144,7 +144,7 @@ input! {
         /// Open connections of a user, on each broker. A client has one for each shard that it uses.
         #[arg(long, value_name = "NUMBER")]
         connections: Option<u64>,
-        /// New producer ids per minute, on each broker. A producer that starts needs one for each partition.
+        /// New producer ids per minute, on each broker. At startup, a producer needs one id for each partition.
         #[arg(long, value_name = "NUMBER")]
         producer_ids: Option<u64>,
         /// Total partitions in the topics that a user has created, across the whole cluster.
@@ -239,8 +239,8 @@ input! {
 }
 
 impl RemoveQuotas {
-    /// Finds the quotas to remove, and fails if there are none. The broker would ignore the removal of a missing quota,
-    /// but the name may be mistyped.
+    /// Finds the quotas to remove, and fails if there are none. The broker would silently ignore a missing quota, which
+    /// could hide a mistyped name.
     fn find(&self, session: &Session) -> Result<(QuotaEntity, Vec<Quota>)> {
         let is_kind = |name: &str| QuotaKind::ALL.iter().any(|kind| kind.name() == name);
         if let Some(name) = self.quotas.iter().find(|name| !is_kind(name)) {

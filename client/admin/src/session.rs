@@ -7,7 +7,7 @@ use corelog::{Admin, BrokerId, Builder, Client};
 
 use crate::{Error, ErrorKind, Result};
 
-/// A dead host delays a query to all brokers by at most this long.
+/// Maximum time by which a dead host can delay a query to all brokers.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
 
 pub struct Session {
@@ -86,7 +86,7 @@ impl Session {
         }
     }
 
-    /// Queries the brokers one by one, for information that each broker only has locally.
+    /// Queries the brokers one by one, to collect information that is local to each broker.
     ///
     /// Each broker that fails causes a warning. If all fail, the last error is returned.
     pub fn ask_each<T>(

@@ -15,8 +15,8 @@ pub fn is_deceptive(letter: char) -> bool {
 
 /// Quotes a word for a shell, if necessary.
 ///
-/// Group and member names are chosen by clients, so a word with characters that could control a terminal, or hide part
-/// of the command, is written with `$'…'` escapes.
+/// Group and member names are chosen by clients, so they may contain characters that control a terminal or hide part of
+/// the command. Such a word is written with `$'…'` escapes.
 pub fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-/:,+=@".contains(letter);
     let is_visible =

@@ -72,7 +72,7 @@ impl Operation for DescribeTransaction {
 }
 
 input! {
-    /// Show the producers of a partition. The first one with an open transaction blocks the partition's consumers.
+    /// Show the producers of a partition. The first producer with an open transaction blocks the partition's consumers.
     pub struct ListProducers {
         /// Name of the topic.
         #[arg(long)]
@@ -166,8 +166,8 @@ impl Operation for AbortTransaction {
 
 impl Change for AbortTransaction {
     fn preview(&self, Session { admin, .. }: &Session) -> Result<Preview> {
-        // No broker counts the records of a transaction, so the preview reports the number of lanes or offsets that the
-        // transaction spans instead.
+        // No broker counts a transaction's records, so the preview instead reports how many lanes or offsets the
+        // transaction spans.
         let (is_open, extent) = match self.target()? {
             Target::Id(id) => {
                 let status = admin.describe_transaction(id).map_err(of_id(id))?;

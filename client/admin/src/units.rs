@@ -214,7 +214,7 @@ pub fn disk(text: &str) -> Result<(u32, u16), String> {
 
 /// Formats a duration so that [`span`] can parse it back: `500ms`, `1h 30m`, `90 days`, `1 day 12h`.
 ///
-/// Days are the largest unit. Months and years are not a whole number of days, so they would leave odd remainders.
+/// Days are the largest unit. Months and years would leave odd remainders, because they are not a whole number of days.
 pub fn duration(time: Duration) -> String {
     let days = time.as_secs() / DAY_SECONDS;
     let rest = time - Duration::from_secs(days * DAY_SECONDS);

@@ -32,8 +32,8 @@ pub struct Arguments {
     /// File with the addresses of a secured cluster and a user's credentials, from `corelogd init` or `corelog user add`.
     #[arg(long, global = true, help_heading = COMMON, value_name = "FILE", env = "CORELOG_PROFILE")]
     pub profile: Option<PathBuf>,
-    /// Act as superuser with this cluster key instead of as the profile's user, for example after a lost password or
-    /// without a quorum.
+    /// Use this cluster key to act as superuser instead of as the profile's user. This helps if a password is lost or
+    /// there is no quorum.
     #[arg(long, global = true, help_heading = COMMON, value_name = "FILE")]
     pub cluster_key: Option<PathBuf>,
     /// Print JSON instead of text.
@@ -79,7 +79,7 @@ pub enum Command {
         #[arg(value_enum, default_value_t = CleanerAction::Status)]
         action: CleanerAction,
     },
-    /// Show brokers and lanes, and change replicas and leaders without losing acknowledged records.
+    /// Show brokers and lanes. Change replicas and leaders without losing acknowledged records.
     Cluster {
         #[command(subcommand)]
         command: ClusterCommand,
@@ -211,13 +211,13 @@ pub enum ClusterCommand {
         #[command(flatten)]
         yes: Yes,
     },
-    /// Let the brokers use the formats of the release that all of them now run. This cannot be undone.
+    /// Let the brokers use the formats of their current release, once all of them run it. This cannot be undone.
     Upgrade {
         #[command(flatten)]
         how: OperationOptions,
     },
-    /// Transfer all leadership away from a broker until it is undrained, for example before maintenance. Can also empty
-    /// one disk.
+    /// Transfer all leadership away from a broker, for example before maintenance. The broker leads nothing until it is
+    /// undrained. Can also empty one disk.
     Drain {
         /// Broker number.
         #[arg(value_name = "BROKER")]
@@ -245,7 +245,8 @@ pub enum ClusterCommand {
         #[command(flatten)]
         yes: Yes,
     },
-    /// Do a rolling restart: drain and restart one broker at a time, and wait for the cluster to be healthy in between.
+    /// Do a rolling restart: drain and restart one broker at a time, and wait for the cluster to be healthy between
+    /// restarts.
     ///
     /// If interrupted, the command may leave a broker drained: see `corelog cluster undrain`.
     Restart {
@@ -367,7 +368,8 @@ pub struct Produce {
     /// Add this header to every record. Can be repeated.
     #[arg(long = "header", value_name = "NAME=VALUE", value_parser = header)]
     pub headers: Vec<(String, String)>,
-    /// Send to this partition. By default the key is hashed, as in Kafka, and the client chooses if there is no key.
+    /// Send to this partition. By default, the partition is chosen by hashing the key, as in Kafka. If there is no key,
+    /// the client picks a partition.
     #[arg(long, value_name = "NUMBER")]
     pub partition: Option<u32>,
     /// Durability level at which a record counts as stored: none, leader_memory, leader_durable, quorum_memory or
@@ -377,7 +379,7 @@ pub struct Produce {
     /// Compression of record batches: none, gzip, snappy, lz4 or zstd.
     #[arg(long, default_value_t = Compression::None, value_name = "CODEC")]
     pub compression: Compression,
-    /// Target p99 latency, as in 5ms. A miss is reported on stderr.
+    /// Target p99 latency, as in 5ms. A missed target is reported on stderr.
     #[arg(long, value_name = "TIME", value_parser = objective)]
     pub objective: Option<Duration>,
     /// Print the partition and offset of each line.
@@ -393,8 +395,8 @@ pub struct Consume {
     /// Topic to read.
     pub topic: String,
     /// Read as a member of this consumer group: share the partitions, resume from the committed offsets, and commit
-    /// what is printed. --from applies to partitions without a committed offset, and "end" then means the end at the
-    /// time the group started.
+    /// what is printed. --from applies to partitions without a committed offset, and "end" then means the partition's
+    /// end at the time the group started.
     #[arg(long, value_name = "NAME", conflicts_with_all = ["partitions", "until"])]
     pub group: Option<String>,
     /// Be a static member, which gets the same partitions back immediately when restarted under this name.
@@ -437,8 +439,8 @@ pub struct Consume {
     /// Fields to print before the value, separated by tabs, with --format plain.
     #[arg(long, value_delimiter = ',', value_name = "FIELDS")]
     pub with: Vec<Field>,
-    /// Also print the records of open and aborted transactions. Without this option, a partition ends at its oldest
-    /// open transaction.
+    /// Also print the records of open and aborted transactions. Without this option, reading stops at each partition's
+    /// oldest open transaction.
     #[arg(long)]
     pub uncommitted: bool,
 }
@@ -469,10 +471,10 @@ pub enum Field {
     Headers,
 }
 
-/// Show the state of a broker: lanes, partitions, memory and commit latency per shard, and its disk space.
+/// Show a broker's disk space, and the lanes, partitions, memory and commit latency of each of its shards.
 #[derive(Args, Debug)]
 pub struct Status {
-    /// Show the counters whose names start with this prefix, or all counters, instead of the summary.
+    /// Show counters instead of the summary: all of them, or those whose names start with this prefix.
     #[arg(long, value_name = "PREFIX", num_args = 0..=1, default_missing_value = "")]
     pub counters: Option<String>,
 }

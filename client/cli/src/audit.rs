@@ -33,7 +33,7 @@ pub struct Audit {
     /// Begin at this time: 2026-01-31T12:00:00Z, or -10m for ten minutes ago. Default: the oldest line.
     #[arg(long, value_name = "TIME", value_parser = time_of, allow_hyphen_values = true)]
     since: Option<i64>,
-    /// Omit lines from this time on.
+    /// Omit lines written at or after this time.
     #[arg(long, value_name = "TIME", value_parser = time_of, allow_hyphen_values = true)]
     until: Option<i64>,
     /// Wait for new lines until Ctrl-C is pressed.

@@ -281,7 +281,8 @@ fn status(context: &Context, output: &mut Output, session: &Session, all: bool) 
     let survey = survey(session, &context.broker).map_err(|error| {
         let is_unready = matches!(&error, corelog_admin::Error::Cluster(error)
             if matches!(error.code(), Some(ErrorCode::Recovering | ErrorCode::NoQuorum)));
-        // If the broker is not ready, replace the usual advice, which would be to run this very command.
+        // If the broker is not ready, replace the usual advice, because that advice tells the user to run this very
+        // command.
         let failure = Failure::from(error);
         if is_unready { failure.fix(LOGIN_WITHOUT_QUORUM_FIX) } else { failure }
     })?;

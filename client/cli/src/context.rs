@@ -31,8 +31,8 @@ impl Context {
     /// Like `connect`, with additional client settings.
     pub fn connect_with(&self, set: impl FnOnce(Builder) -> Builder) -> Result<Client> {
         let builder = self.builder();
-        // Override the client's connect timeout only if the user has set a timeout. The CLI's default timeout is longer
-        // than the client's connect timeout, so it is not applied here.
+        // Override the client's connect timeout only if the user has set a timeout. The CLI's default is not applied
+        // here, because it is longer than the client's connect timeout.
         let builder = self.delivery_timeout.into_iter().fold(builder, Builder::connect_timeout);
         set(builder).connect().map_err(|error| match error.kind() {
             ErrorKind::InvalidInput => Failure::new(Exit::Input, error)

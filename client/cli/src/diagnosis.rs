@@ -1,6 +1,6 @@
-//! Tells the user why a command is waiting, long before the command times out: a lost quorum, a refusal, or an
-//! advertised address that does not respond. The command keeps running, because the cause may be temporary. Quick
-//! commands finish before the first check.
+//! Tells the user why a command is waiting, long before the command times out. The cause may be a lost quorum, a
+//! refusal, or an advertised address that does not respond. The command keeps running, because the cause may be
+//! temporary. Quick commands finish before the first check.
 
 use std::net::TcpStream;
 use std::thread;
@@ -12,8 +12,8 @@ use corelog::{Admin, Error, ErrorCode, FailedAttempt};
 use crate::context::Context;
 use crate::failure::{QUORUM_FIX, warn};
 
-/// Interval between checks. A problem is reported only if two consecutive checks find it, because an election finishes
-/// faster than that.
+/// Interval between checks. A problem is reported only if two consecutive checks find it, so that an ordinary election,
+/// which finishes sooner, is not reported.
 const INTERVAL: Duration = Duration::from_millis(800);
 
 /// Timeout for a response.
@@ -46,7 +46,7 @@ fn watch(context: &Context, json: bool) {
                 are_addresses_proven = wrong.is_none();
                 wrong
             }),
-            // The command may have the permissions that it needs, but not the permission to describe the cluster.
+            // The user may be allowed to run the command but not to describe the cluster.
             Err(Error::Refused(refusal))
                 if matches!(
                     refusal.code,
@@ -69,7 +69,7 @@ fn watch(context: &Context, json: bool) {
     }
 }
 
-/// Whether a broker other than the one `admin` is connected to knows of a metadata leader.
+/// Whether any other broker knows of a metadata leader. The broker that `admin` is connected to is excluded.
 fn has_leader_elsewhere(context: &Context, admin: &Admin) -> bool {
     let knows_leader = |address: &str| {
         let client = context.at(address).builder().connect_timeout(PATIENCE).connect().ok()?;

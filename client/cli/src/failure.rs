@@ -76,9 +76,9 @@ pub struct Failure {
     pub what: String,
     /// Advice for the user.
     pub fix: Option<String>,
-    /// Whether the failure is only that the reader has closed the output, which is not reported as an error.
+    /// True if the only problem is that the reader has closed the output. This case is not reported as an error.
     pub is_quiet: bool,
-    /// Whether the message needs the cluster's configured address, which `main` adds.
+    /// Whether `main` must add the cluster's configured address to the message.
     pub lacks_address: bool,
     /// The missing permission, if the broker has denied a request.
     pub denial: Option<Box<Denial>>,
@@ -102,7 +102,7 @@ impl Failure {
     }
 
     /// Adjusts the advice for a command that describes a topic or group before using it. If the describe request was
-    /// denied, the advice suggests the permission for `operation`, which allows both steps.
+    /// denied, the advice suggests the permission for `operation`, because that permission allows both steps.
     pub fn needing(self, operation: Operation) -> Self {
         match self.denial.as_deref().cloned() {
             Some(denial)
@@ -174,7 +174,7 @@ impl From<Error> for Failure {
         let mut failure = Self::new(exit, &error);
         failure.fix = fix_of(&error).map(String::from);
 
-        // Some errors need different wording than the client library's, or a next step that names their subject.
+        // For some errors, reword the client library's message, or suggest a next step that names the error's subject.
         match error {
             Error::UnknownTopic(topic) => {
                 return Self::new(exit, format!("topic {topic} does not exist")).fix(format!(
@@ -238,7 +238,7 @@ fn exit_of(error: &Error) -> Exit {
     }
 }
 
-/// The advice after an error, if the advice does not depend on the command.
+/// Returns the advice for an error. Covers only advice that is the same for every command.
 fn fix_of(error: &Error) -> Option<&'static str> {
     Some(match error {
         Error::FailedPrecondition(_) | Error::NoPlan(_) if exit_of(error) == Exit::NotFound => {

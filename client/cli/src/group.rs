@@ -116,8 +116,8 @@ fn description_text(description: &GroupDescription) -> String {
     lines(text)
 }
 
-/// The groups of the cluster for `corelog status`: stuck ones first, then those that are furthest behind. The status is
-/// shown even if this fails.
+/// Lists the cluster's groups for `corelog status`. Stuck groups come first, followed by those that are furthest
+/// behind. The status is shown even if this lookup fails.
 pub fn overview(admin: &Admin) -> Value {
     let ranked = admin.list_groups().and_then(|all| admin.rank_groups(&all, OVERVIEW_TIME_MAX));
     let groups = match ranked {

@@ -1,5 +1,5 @@
-//! `corelog`: the command-line client. Each command has a file. `arguments.rs` defines the arguments and help texts,
-//! `failure.rs` the errors and exit codes, `context.rs` the connection to the cluster. Most commands are
+//! `corelog`: the command-line client. Each command has its own file. `arguments.rs` defines the arguments and help
+//! texts, `failure.rs` the errors and exit codes, `context.rs` the connection to the cluster. Most commands are
 //! operations of `corelog_admin`, which `operation.rs` runs.
 //!
 //! Results go to stdout, as text or as JSON. Everything else goes to stderr.
@@ -77,9 +77,8 @@ fn run(arguments: Arguments) -> Result<()> {
     let is_diagnosed = match command {
         // Skip the diagnosis for `top`, because a warning would garble the screen.
         Command::Top(_) => false,
-        // The diagnosis queries the cluster status, which an application's user is usually not permitted to do. Skip
-        // the diagnosis if a profile is in use, or the audit log would record a denial for every command that takes a
-        // while.
+        // The diagnosis queries the cluster status, and an application's user usually lacks the permission for that.
+        // Skip the diagnosis if a profile is in use, or the audit log would record a denial for every slow command.
         Command::Produce(_) | Command::Consume(_) | Command::Queue { .. } => {
             context.profile.is_none()
         }

@@ -42,7 +42,7 @@ impl Yes {
     }
 }
 
-/// Runs one operation. `of_cluster` converts a cluster error, and adds the command's subject to it.
+/// Runs one operation. `of_cluster` converts a cluster error, and adds the command's subject to the message.
 pub struct Runner<'a> {
     pub context: &'a Context,
     pub output: &'a mut Output,

@@ -111,7 +111,7 @@ pub fn show_progress(line: &str) {
     let _ = writeln!(io::stderr(), "{}", line.replace(is_deceptive, "?"));
 }
 
-/// The cells of one row of a table, from values of any types that can be displayed.
+/// Builds the cells of one table row from displayable values of any type.
 macro_rules! row {
     ($($cell:expr),* $(,)?) => { vec![$($cell.to_string()),*] };
 }
@@ -153,8 +153,8 @@ pub fn table_of(fields: &str, rows: &[impl Serialize]) -> String {
     table(&columns, cells)
 }
 
-/// Replaces deceptive characters with `?`, because names and texts come from other clients and must not mislead whoever
-/// reads the terminal. An empty text is shown as `-`.
+/// Replaces deceptive characters with `?`, because names and texts come from other clients and could otherwise mislead
+/// the operator. An empty text is shown as `-`.
 pub fn shown(text: &str) -> String {
     if text.is_empty() { "-".into() } else { text.replace(is_deceptive, "?") }
 }

@@ -1,5 +1,5 @@
-//! `corelog produce`: sends each line as a record, with many in flight at a time. The first line that fails to be
-//! stored stops the command and is reported, so that the user knows where to resume.
+//! `corelog produce`: sends each line as a record, with many in flight at a time. If a line cannot be stored, the
+//! command stops and reports the first such line, so that the user knows where to resume.
 
 mod input;
 mod json;

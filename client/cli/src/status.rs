@@ -61,7 +61,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Status) -> Result<(
     }
 }
 
-/// The cluster's brokers, taken from any topic's description. Returns None if there is no cluster or no topic.
+/// The cluster's brokers, taken from any topic's description. Returns None if there is no cluster, or if no topic
+/// exists.
 fn brokers(admin: &Admin) -> Option<Brokers> {
     let topics = admin.list_topics().ok()?;
     let brokers = admin.describe_topic(&topics.first()?.name).ok()?.brokers;

@@ -25,7 +25,7 @@ const ACCOUNTS_SHOWN: usize = 5;
 
 /// Rank the causes of the slowest produce requests, and suggest fixes.
 ///
-/// Each shard keeps the slowest request from every quarter second, for 15 minutes of load.
+/// Each shard keeps the slowest request from every quarter second. This covers 15 minutes under load.
 #[derive(Args, Debug)]
 pub struct WhySlow {
     /// Look this far back.

@@ -23,7 +23,7 @@
 //!  1. `produce.rs` picks the partition and appends the record to the open batch of the partition's `Queue`. While the
 //!     topic's metadata is unknown, the record waits in its `Topic`.
 //!  2. When the batch is full or has lingered, and fewer than the allowed number of the partition's batches are in
-//!     flight, it is sent to the shard (the core of the leader's broker) that has the partition.
+//!     flight, the batch is sent to the shard that leads the partition. A shard is one core of a broker.
 //!  3. `outcomes.rs` turns the reply, the refusal or the lost connection into a retry, or into exactly one
 //!     [`Effect::Delivered`] or [`Effect::Failed`].
 //!
@@ -43,7 +43,8 @@
 //! | `connection` | `Link` | one TCP connection and its requests in flight |
 //! | `step` | | none: settings, time, events, effects, and the kinds of admin requests |
 //!
-//! Producer and consumers borrow the context for each call, but never each other. A member drives one consumer.
+//! The producer and the consumers borrow the context for each call, but they never borrow each other. A member drives
+//! one consumer.
 
 mod cluster;
 mod connection;
@@ -88,8 +89,8 @@ pub use worker::{Ack, Leased, QueueConfig, QueueError, Receipt, Worker};
 
 use crate::{Error, Record};
 
-/// The state machine. `T` is the driver's token for a record, returned with its outcome: a handle, a callback, a
-/// number.
+/// The state machine. `T` is the driver's token for a record, such as a handle, a callback or a number. The token is
+/// returned with the record's outcome.
 ///
 /// ```
 /// use corelog::Record;
@@ -116,10 +117,11 @@ pub struct Engine<T> {
 
 impl<T> Engine<T> {
     /// Creates an engine. `seed` determines the reconnect jitter and the first partition for records without a key.
-    /// Producer ids are drawn from it too, so two engines with the same seed could be mistaken for one producer.
+    /// Producer ids are also derived from the seed, so two engines with the same seed could be mistaken for one
+    /// producer.
     ///
     /// # Panics
-    /// If there is no address, or a limit in the settings is 0 where that makes no sense.
+    /// If there is no address, or if a limit that must be positive is 0.
     #[must_use]
     pub fn new(mut config: Config, seed: u64) -> Self {
         assert!(!config.addresses.is_empty() || !config.names.is_empty(), "at least one address");
@@ -161,7 +163,8 @@ impl<T> Engine<T> {
         self.pump_all(effects);
     }
 
-    /// Accepts a record. From then on it is delivered or failed exactly once, within the delivery deadline.
+    /// Accepts a record. The engine then reports the record as delivered or failed exactly once, within the delivery
+    /// deadline.
     ///
     /// # Errors
     /// Returns the token if the record is not accepted: [`Error::Full`], `InvalidRecord`, `InvalidArgument`,
@@ -214,7 +217,8 @@ impl<T> Engine<T> {
         flush
     }
 
-    /// Creates a consumer: a group of assignments that share a fetch budget and are taken together.
+    /// Creates a consumer: a group of assignments that share a fetch budget, and whose batches are taken through the
+    /// same call.
     pub fn consumer(&mut self, mut config: ConsumerConfig) -> ConsumerId {
         config.rack = config.rack.or_else(|| self.context.config.rack.clone());
         self.consumers.create(config)
@@ -269,8 +273,9 @@ impl<T> Engine<T> {
         self.pump_all(effects);
     }
 
-    /// Pauses (true) or resumes an assignment. While paused it is neither fetched nor taken. Its fetched batches are
-    /// kept, unless other assignments need the budget. Discarded batches are fetched again after the pause.
+    /// Pauses (true) or resumes an assignment. While an assignment is paused, its batches are neither fetched nor
+    /// handed out. Batches that were already fetched are kept, unless other assignments need the budget. Discarded
+    /// batches are fetched again after the pause.
     pub fn pause(
         &mut self,
         now: Now,
@@ -318,14 +323,16 @@ impl<T> Engine<T> {
         &mut self.consumers[consumer].unpacking
     }
 
-    /// Takes back the unread remainder of a batch, and hands it out again before later ones. Must be called before
-    /// [`seek`](Engine::seek), if at all. Ignored if the assignment has ended, or has restarted in a recreated topic.
+    /// Takes back the unread remainder of a batch, and hands it out again before later batches. If the driver calls
+    /// this method, it must do so before [`seek`](Engine::seek). Ignored if the assignment has ended, or has restarted
+    /// in a recreated topic.
     pub fn give_back(&mut self, batch: FetchedBatch, effects: &mut Effects<T>) {
         self.consumers.give_back(&self.context, batch, effects);
     }
 
-    /// Returns a partition that cannot deliver records now, because its leader is unknown or the broker that it is
-    /// fetched from is not responding. An idle consumer uses this to distinguish "no new records" from "no contact".
+    /// Returns a partition that cannot deliver records now. Either the partition's leader is unknown, or the broker
+    /// that serves its fetches is not responding. An idle consumer uses this to distinguish "no new records" from "no
+    /// contact".
     #[must_use]
     pub fn unreachable_partition(&self, consumer: ConsumerId) -> Option<(Arc<str>, u32)> {
         self.consumers.unreachable_partition(&self.context, consumer)
@@ -337,7 +344,7 @@ impl<T> Engine<T> {
         self.context.addresses.prefer(address);
     }
 
-    /// Sends an admin request. [`Effect::Answered`] follows by `deadline`.
+    /// Sends an admin request. [`Effect::Answered`] follows no later than `deadline`.
     pub fn request(
         &mut self,
         now: Now,
@@ -356,8 +363,8 @@ impl<T> Engine<T> {
         id
     }
 
-    /// Fails all outstanding records and requests, and closes every connection. Later records and requests are refused, and
-    /// events ignored.
+    /// Fails all outstanding records and requests, and closes every connection. Later records and requests are refused,
+    /// and later events are ignored.
     pub fn close(&mut self, now: Now, effects: &mut Effects<T>) {
         if self.is_closed {
             return;
@@ -381,7 +388,7 @@ impl<T> Engine<T> {
         &self.context.config.producer
     }
 
-    /// Size in bytes of the largest frame that all brokers seen so far accept.
+    /// Size in bytes of the largest frame that is accepted by all brokers seen so far.
     #[must_use]
     pub fn peer_frame_bytes(&self) -> usize {
         self.context.peer_frame_bytes
@@ -393,7 +400,7 @@ impl<T> Engine<T> {
         &self.context.counters
     }
 
-    /// The counters, the depth of the producer's queue, and its latencies.
+    /// The counters, the producer's queue depth, and the producer's latencies.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         Metrics {

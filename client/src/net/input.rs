@@ -1,4 +1,4 @@
-//! Reads from a socket and decrypts the data, which needs no access to the engine.
+//! Reads from a socket and decrypts the data. Neither step needs access to the engine.
 
 use std::io::{self, ErrorKind, Read};
 
@@ -20,7 +20,7 @@ pub(crate) enum Input<'a> {
         plaintext: &'a [u8],
         is_buffer_full: bool,
     },
-    /// An invalid TLS record or an alert, along with the content of the valid records before it.
+    /// An invalid TLS record or an alert, together with the plaintext of the valid records that preceded it.
     TlsFailure {
         plaintext: &'a [u8],
         cause: String,

@@ -71,8 +71,8 @@ impl<T> Links<'_, T> {
         self.engine.on_event(self.now, event, self.effects);
     }
 
-    /// Carries out the effects, including those that result from doing so. `other` gets the effects that do not involve
-    /// a socket.
+    /// Carries out the effects, including any further effects that they cause. Effects that do not involve a socket are
+    /// passed to `other`.
     pub(crate) fn carry_out(&mut self, mut other: impl FnMut(Effect<T>)) {
         loop {
             // Process all effects before writing anything. Once the engine has closed a link, it assumes that the

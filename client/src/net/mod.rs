@@ -23,8 +23,8 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 pub(crate) fn set_options(socket: &SockRef<'_>) {
     let keepalive = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
     let set = socket.set_tcp_nodelay(true).and_then(|()| socket.set_tcp_keepalive(&keepalive));
-    // The user timeout must be longer than a request may take, because it also closes a connection that the broker is
-    // deliberately throttling.
+    // The user timeout must exceed the longest time that a request may take, because this timeout also closes a
+    // connection that the broker is deliberately throttling.
     #[cfg(target_os = "linux")]
     let set = set.and_then(|()| socket.set_tcp_user_timeout(Some(3 * KEEPALIVE)));
     if let Err(error) = set {

@@ -72,10 +72,10 @@ impl Plaintext {
 
 /// Encrypted records that have not been fully written to the socket.
 ///
-/// The engine must know exactly which plaintext the broker can decrypt. If notified too late, it would treat a reply as
-/// forged, or retry a request that was executed. If notified too early, it would report a record of level `none` as
-/// delivered even though a close then drops it. Plaintext therefore counts as sent once the last byte of its TLS record
-/// has been written to the socket.
+/// The engine must know exactly which plaintext the broker can decrypt. If the engine were notified too late, it would
+/// treat a reply as forged, or retry a request that was executed. If it were notified too early, it would report a
+/// record of level `none` as delivered, although closing the connection could still drop that record. Plaintext
+/// therefore counts as sent once the last byte of its TLS record has been written to the socket.
 #[derive(Debug)]
 pub(super) struct Ciphertext {
     cipher: Arc<Cipher>,
@@ -129,8 +129,8 @@ impl Ciphertext {
         Ok(())
     }
 
-    /// Records that more bytes were written to the socket. Returns the plaintext length of the TLS records that they
-    /// complete.
+    /// Records that more bytes were written to the socket. Returns the plaintext length of the TLS records that are now
+    /// fully written.
     pub(super) fn on_written(&mut self, bytes: usize) -> usize {
         self.written += bytes;
         let mut completed = 0;

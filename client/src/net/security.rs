@@ -1,8 +1,8 @@
-//! A running client's TLS settings and credentials, which track its profile file.
+//! A running client's TLS settings and credentials, kept in sync with the client's profile file.
 //!
-//! The file is read before each new connection, not only after a refusal. A rotation therefore causes no failed login,
-//! which would fail the waiting records and get the address throttled. It also means that a CA that was removed from
-//! the file is no longer trusted.
+//! The file is read before each new connection, not only after a refusal. A rotation therefore does not cause a failed
+//! login. That matters because a failed login would fail the waiting records and get the address throttled. Rereading
+//! the file also makes the client stop trusting any CA that was removed from it.
 
 use std::io::{self, ErrorKind};
 use std::mem::discriminant;
@@ -43,7 +43,7 @@ impl Security {
 
     /// Applies the profile file if it has changed, and returns the new credentials if there are any.
     ///
-    /// A missing or invalid file changes nothing, because it may be in the middle of being replaced.
+    /// A missing or invalid file changes nothing, because another program may be replacing the file.
     pub(crate) fn reload(&mut self) -> Option<Credentials> {
         match self.try_reload() {
             Ok(credentials) => credentials,

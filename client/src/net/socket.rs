@@ -13,8 +13,8 @@ use super::security::Security;
 use super::tls::{Cipher, Connector};
 use crate::engine::{LinkId, Outgoing};
 
-/// Error text for a connection that is closed during the TLS handshake, which is how a broker without a cluster key
-/// reacts to TLS.
+/// Error text for a connection that is closed during the TLS handshake. A broker without a cluster key reacts to TLS by
+/// closing the connection.
 const CLOSED_IN_HANDSHAKE: &str =
     "the connection was closed during the TLS handshake; does the broker have a cluster key?";
 
@@ -204,8 +204,8 @@ impl Socket {
         !self.is_blocked && (has_plaintext || has_ciphertext)
     }
 
-    /// Writes as much as the socket accepts in one call. Returns how many of the engine's bytes the broker can read as
-    /// a result.
+    /// Writes as much as the socket accepts in one call. Returns how many of the engine's bytes this write has made
+    /// readable for the broker.
     pub(crate) fn write(&mut self) -> io::Result<usize> {
         let Some(ciphertext) = &mut self.ciphertext else {
             let mut slices = [IoSlice::new(&[]); PIECES_MAX];

@@ -2,7 +2,7 @@
 //! broker's certificate has been verified, so an impostor receives no credentials or records.
 //!
 //! Senders encrypt under the client's lock, while the reading thread decrypts without it, so each [`Cipher`] has its
-//! own lock. A thread that holds that lock takes no other lock, and makes no system calls.
+//! own lock. A thread that holds a cipher's lock takes no other lock, and makes no system calls.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -86,7 +86,8 @@ impl Cipher {
         !self.lock().is_handshaking()
     }
 
-    /// Appends the messages that TLS itself has to send, and then the encrypted `plaintext`, to `ciphertext`.
+    /// Appends two things to `ciphertext`: first any messages that TLS itself has to send, and then the encrypted
+    /// `plaintext`.
     pub(crate) fn encrypt(
         &self,
         plaintext: &[IoSlice<'_>],
@@ -101,7 +102,7 @@ impl Cipher {
     }
 
     /// Appends the content of all complete records to `plaintext`, even if a later record is invalid. No plaintext is
-    /// left buffered, because it would not trigger a socket event. The error is a human-readable cause.
+    /// left buffered, because buffered plaintext would not trigger a socket event. The error is a human-readable cause.
     pub(crate) fn decrypt(
         &self,
         mut ciphertext: &[u8],

@@ -1,5 +1,5 @@
-//! Admin requests for users, roles, ACL rules and quotas. A password never leaves the client: the broker gets only its
-//! verifiers.
+//! Admin requests for users, roles, ACL rules and quotas. A password never leaves the client: the broker gets only the
+//! password's verifiers.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ impl AsyncAdmin {
     }
 
     /// Gives a user a new password. The previous password stays valid for `keep_previous`, and then the connections
-    /// that used it are closed. A password from an earlier rotation expires immediately.
+    /// that used it are closed. Any password that is still valid from an earlier rotation expires immediately.
     ///
     /// # Errors
     /// Same as [`Self::change_access`]. The refusal is `UnknownUser` if the user does not exist.
@@ -111,8 +111,8 @@ impl AsyncAdmin {
         Ok(memberships)
     }
 
-    /// Sets quotas, or replaces their limits. The new limits also apply to open connections, and earlier use above the
-    /// limit no longer counts.
+    /// Sets quotas, or replaces their limits. The new limits also apply to open connections, and any earlier excess
+    /// usage is forgotten.
     ///
     /// # Errors
     /// Same as [`Self::change_access`].
@@ -150,7 +150,7 @@ impl AsyncAdmin {
         Ok(self.list_access(AccessSubject::DiskUses).await?.disk_uses)
     }
 
-    /// Returns whether a client would be allowed to perform an operation, and the ACL rule that decides it.
+    /// Returns whether a client would be allowed to perform an operation, together with the deciding ACL rule.
     ///
     /// # Errors
     /// Same as [`Self::list_users`].
@@ -186,8 +186,8 @@ impl AsyncAdmin {
     }
 }
 
-/// Computes a password's verifiers for both mechanisms. Each verifier reuses the salt of its mechanism's entry in
-/// `previous`, or gets a new salt if there is no such entry.
+/// Computes a password's verifiers for both mechanisms. If `previous` has an entry for a mechanism, that entry's salt
+/// is reused. Otherwise a new salt is generated.
 fn verifiers_of(password: &str, previous: &[PasswordInfo]) -> Result<Vec<PasswordVerifier>, Error> {
     if password.is_empty() {
         return Err(invalid("a password must not be empty"));
@@ -208,7 +208,7 @@ fn new_salt() -> Vec<u8> {
     std::iter::repeat_with(seed::fresh).flat_map(u64::to_le_bytes).take(SALT_BYTES).collect()
 }
 
-/// Returns the refusal with which the broker would reject a violation of this rule.
+/// Returns the refusal that the broker would send if this rule were violated.
 fn invalid(rule: &str) -> Error {
     Error::Refused(Refusal { message: rule.into(), ..Refusal::new(ErrorCode::InvalidConfig) })
 }

@@ -231,7 +231,7 @@ impl Admin {
 
     /// Executes a plan: runs its first step, recomputes the plan from the new status, and repeats until no steps
     /// remain. Replica moves for other lanes start together with the first step, at most two per broker. If a step is
-    /// already in progress, the call waits for it, so an interrupted plan can be resumed. Each step may go without
+    /// already in progress, the call waits for it, so an interrupted plan can be resumed. A step fails if it makes no
     /// progress for `patience`. A failed precondition is retried for 3 s.
     ///
     /// Calls `on_progress` before each step, and with each status while the step is in progress.
@@ -345,7 +345,7 @@ impl Admin {
     }
 }
 
-/// Whether a plan in progress can continue once a broker is back.
+/// Whether a plan in progress can continue once a broker comes back online.
 fn waits_for_broker(why: NoPlan) -> bool {
     matches!(why, NoPlan::TooFewBrokers { .. } | NoPlan::OnlyCopy { .. })
 }

@@ -43,7 +43,8 @@ impl AsyncAdmin {
     }
 
     /// Sends a request from the `corelog-protocol` crate to any broker, and returns its reply. Most other methods are
-    /// shorthands for this one. A `timeout_ms` field is overwritten with the time remaining of [`Self::timeout`].
+    /// shorthands for this one. A `timeout_ms` field is overwritten with the time that remains until [`Self::timeout`]
+    /// expires.
     ///
     /// ```no_run
     /// # let admin = corelog::Client::builder().address("127.0.0.1:7420").connect()?.admin();
@@ -135,8 +136,8 @@ impl AsyncAdmin {
         configs: &[TopicConfig],
     ) -> Result<TopicInfo, Error> {
         let mut configs = configs.to_vec();
-        // The broker reads a retention of 30 days in the settings as "use the cluster's default". To get exactly 30
-        // days, pass the value as a config too.
+        // If the settings specify a retention of 30 days, the broker interprets that as "use the cluster's default". To
+        // get exactly 30 days, pass the value as a config too.
         let name_of_retention = "retention.ms";
         if settings.retention_ms == Some(RETENTION_MS_DEFAULT)
             && configs.iter().all(|config| config.name != name_of_retention)
@@ -176,9 +177,9 @@ impl AsyncAdmin {
     /// a record specifies one, or within [`Builder::metadata_age_max`](crate::Builder::metadata_age_max).
     ///
     /// # Errors
-    /// Fails with [`Error::UnknownTopic`], if the broker refuses the request (`InvalidConfig` for fewer partitions or
-    /// an out-of-range value, `KeysWouldMove` for a change that needs [`TopicChanges::force`]), or if no broker can be
-    /// reached.
+    /// May fail with [`Error::UnknownTopic`]. Also fails if the broker refuses the request (`InvalidConfig` for fewer
+    /// partitions or an out-of-range value, `KeysWouldMove` for a change that needs [`TopicChanges::force`]), or if no
+    /// broker can be reached.
     pub async fn alter_topic(&self, name: &str, changes: TopicChanges) -> Result<TopicInfo, Error> {
         self.alter_topic_with_configs(name, changes, &[]).await
     }
@@ -187,7 +188,7 @@ impl AsyncAdmin {
     /// changes or none.
     ///
     /// # Errors
-    /// As for [`Self::alter_topic`]. An unknown name or an invalid value is `InvalidConfig`.
+    /// As for [`Self::alter_topic`]. An unknown name or an invalid value is refused with `InvalidConfig`.
     pub async fn alter_topic_with_configs(
         &self,
         name: &str,
@@ -260,8 +261,8 @@ impl AsyncAdmin {
         Ok(found)
     }
 
-    /// Deletes the records of a partition below an offset, and returns the new log start offset once it is committed.
-    /// Disk space is reclaimed in the background. The call is safe to retry.
+    /// Deletes a partition's records below an offset, and returns the new log start offset once the change is
+    /// committed. Disk space is reclaimed in the background. The call is safe to retry.
     ///
     /// ```no_run
     /// # use corelog::{Client, Position};
@@ -359,7 +360,7 @@ impl AsyncAdmin {
     }
 
     /// Returns the responding broker's 500 busiest client connections whose address, account, name or software contains
-    /// `filter`. Also returns its 100 largest accounts.
+    /// `filter`. Also returns the broker's 100 largest accounts.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] for a filter of more than 128 bytes. Otherwise as [`Self::status`].
@@ -410,7 +411,8 @@ impl AsyncAdmin {
     /// [`bucket`](crate::bucket) has an example.
     ///
     /// # Errors
-    /// [`Error::InvalidArgument`] for a URL with credentials or of an unknown kind. Otherwise as [`Self::bucket`].
+    /// [`Error::InvalidArgument`] if the URL contains credentials or is of an unknown kind. Otherwise as
+    /// [`Self::bucket`].
     pub async fn operate_bucket(&self, request: BucketOperate) -> Result<u64, Error> {
         if request.action == BucketAction::Attach {
             check_bucket_url(&request.url).map_err(Error::InvalidArgument)?;

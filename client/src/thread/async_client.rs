@@ -16,8 +16,8 @@ use crate::{Error, Record, Report};
 
 /// A [`Client`] whose calls return futures. Cheap to clone.
 ///
-/// Dropping it or its handles never blocks: in-flight records get 3 s to finish in the background, unless the process
-/// exits first. For that reason, await [`close`](Self::close) before `main` returns.
+/// Dropping the client or its handles never blocks: in-flight records get 3 s to finish in the background. The process
+/// may exit before they finish, so await [`close`](Self::close) before `main` returns.
 ///
 /// ```no_run
 /// # use corelog::{Client, Record};
@@ -99,8 +99,8 @@ impl AsyncClient {
         self.client.consumer()
     }
 
-    /// Creates a consumer without a group. Read it as a stream or with [`Consumer::next_batch`], because its iterators
-    /// and its methods with a timeout block the thread.
+    /// Creates a consumer without a group. Read from it as a stream or with [`Consumer::next_batch`]. Avoid its
+    /// iterators and any method that takes a timeout, because they block the thread.
     #[must_use]
     pub fn consumer_with(&self, config: ConsumerConfig) -> Consumer {
         self.client.consumer_with(config)
@@ -146,10 +146,11 @@ impl AsyncProducer {
     }
 
     /// Sends a record, and waits until it is stored. For many records, [`send`](Self::send) is faster. Canceling the
-    /// call does not cancel the record. To limit its time in flight, give the record a [deadline](Record::deadline).
+    /// call does not cancel the record. To limit the record's time in flight, give it a [deadline](Record::deadline).
     ///
     /// # Errors
-    /// If the record was not accepted, or has failed. [`Error::is_definite`] says whether it may still be stored.
+    /// If the record was not accepted, or has failed. [`Error::is_definite`] says whether the record may still be
+    /// stored.
     pub async fn send_and_wait(&self, record: &Record<'_>) -> Result<Report, Error> {
         self.send(record).await?.await
     }

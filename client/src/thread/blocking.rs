@@ -19,7 +19,7 @@ const RESOLUTION: Duration = Duration::from_millis(1);
 /// The waker of a blocked thread.
 struct Blocked {
     woken: Signal<()>,
-    /// Identifies the blocked thread while it is reading the sockets, in which case a waker must also interrupt the
+    /// Identifies the blocked thread while it is reading the sockets, because a waker must then also interrupt the
     /// thread's wait for socket events.
     ///
     /// No wake-up is lost: the thread sets this mark before it checks `woken`, and a waker reads the mark after it sets

@@ -11,7 +11,7 @@ use super::delivery::Report;
 use super::failures::Failure;
 use crate::Error;
 
-/// Cells per page. Any one cell keeps its whole 1 KiB page allocated, including results that were never taken.
+/// Cells per page. A single live cell keeps its whole 1 KiB page allocated, including results that were never taken.
 const PAGE_CELLS: usize = 32;
 
 /// The result of a batch. Here [`Report::offset`] is the offset of the batch's first record.

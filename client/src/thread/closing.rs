@@ -11,11 +11,12 @@ use crate::Error;
 use crate::engine::AdminReply;
 use crate::error::report_at_drop;
 
-/// Time allowed for the callbacks of records that fail at the end of a close.
+/// Time allowed for running the callbacks of the records that fail when closing ends.
 const LAST_CALLBACKS_MAX: Duration = Duration::from_secs(2);
 
 impl Client {
-    /// Like [`close_within`](Self::close_within), with the [close timeout](super::Builder::close_timeout) of 3 s by default.
+    /// Like [`close_within`](Self::close_within), but uses the [close timeout](super::Builder::close_timeout), which
+    /// defaults to 3 s.
     ///
     /// # Errors
     /// As for [`close_within`](Self::close_within).

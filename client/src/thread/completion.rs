@@ -47,7 +47,7 @@ impl Completion {
         std::future::poll_fn(|context| self.answer.poll(context)).await
     }
 
-    /// Blocks until the request is durable on a quorum or has failed, which takes at most about 30 s. A job's final
+    /// Blocks until the request is durable on a quorum or has failed. This takes at most about 30 s. A job's final
     /// acknowledgment waits out an outage of any length, unless its worker is closed or dropped.
     ///
     /// # Errors

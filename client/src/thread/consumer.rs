@@ -56,7 +56,7 @@ pub struct Consumer {
 /// [seek](Consumer::seek) or [unassign](Consumer::unassign) it.
 ///
 /// The exception is [`Error::Unreachable`], which is repeated once per delivery timeout: reading resumes automatically
-/// when a broker responds again. [`Error::Closed`] applies to all partitions, and has an empty topic.
+/// when a broker responds again. [`Error::Closed`] applies to all partitions, and its topic name is empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConsumeError {
     /// Name of the topic.
@@ -116,8 +116,8 @@ impl Consumer {
         self.assignments.insert((topic.into(), partition), assignment);
     }
 
-    /// Reads all partitions of a topic, without a group: every consumer that does so gets every record. Partitions that
-    /// are added later are discovered within 5 s and read from the beginning. Returns immediately, like
+    /// Reads all partitions of a topic, without a group: every consumer that subscribes this way gets every record.
+    /// Partitions that are added later are discovered within 5 s and read from the beginning. Returns immediately, like
     /// [`assign`](Self::assign).
     pub fn subscribe(&mut self, topic: &str, position: Position) {
         self.step(|Step { core, now, .. }| {
@@ -149,7 +149,7 @@ impl Consumer {
         }
     }
 
-    /// Neither fetches nor returns records of a partition until it is [resumed](Self::resume).
+    /// Stops fetching and returning a partition's records until the partition is [resumed](Self::resume).
     pub fn pause(&mut self, topic: &str, partition: u32) {
         self.set_paused(topic, partition, true);
     }
@@ -181,8 +181,8 @@ impl Consumer {
         }
     }
 
-    /// The number of offsets between the position and the end of each partition, as of its latest fetch. Sends no
-    /// request. A partition is omitted until its first fetch completes.
+    /// For each partition, the number of offsets between the consumer's position and the partition's end, as of the
+    /// latest fetch. Sends no request. A partition is omitted until its first fetch completes.
     #[must_use]
     pub fn lag(&self) -> BTreeMap<TopicPartition, u64> {
         self.inner.shared.lock().engine.lag(self.id, self.current.as_ref())
@@ -216,12 +216,12 @@ impl Consumer {
         self.record_until(Instant::now().checked_add(timeout))
     }
 
-    /// Returns an iterator over records, which waits indefinitely for the next one.
+    /// Returns an iterator that waits indefinitely for each record.
     pub fn records(&mut self) -> Records<&mut Self> {
         Records { consumer: self, patience: None }
     }
 
-    /// Returns a future for the next batch, which waits indefinitely.
+    /// Returns a future that waits indefinitely for the next batch.
     ///
     /// # Errors
     /// An error in a single partition. Other partitions are not affected.
@@ -361,7 +361,7 @@ pub struct Records<C = Consumer> {
 }
 
 impl<C> Records<C> {
-    /// Ends the iteration after this time without a record, provided that the brokers could have sent one. If a
+    /// Ends the iteration when no record has arrived for this long, provided that the brokers could have sent one. If a
     /// partition remains unreachable for the client's delivery timeout, [`Error::Unreachable`] is returned as an item.
     /// Without this setting the iterator ends only when the client is closed.
     #[must_use]

@@ -6,7 +6,7 @@
 //! | work | thread |
 //! | --- | --- |
 //! | step the engine, encrypt, and write to the sockets | any thread, under the lock |
-//! | complete handles and futures | the thread that made the step, after it has released the lock |
+//! | complete handles and futures | the thread that ran the step, after it has released the lock |
 //! | read the sockets, and decrypt | the IO thread, or one blocked caller that has borrowed them; outside the lock |
 //! | fire timers, and start name lookups | the IO thread |
 //! | run delivery callbacks and the objective's callback | the IO thread, outside the lock |
@@ -17,7 +17,8 @@
 //! 1. [`Shared::step`] takes the lock and reads the clock.
 //! 2. The thread calls the engine, which appends effects.
 //! 3. [`Step::finish`] executes the effects, so a sender writes its batch itself, without a hop to the IO thread.
-//! 4. It then releases the lock and delivers the results. If one of them has a callback, the IO thread delivers them.
+//! 4. It then releases the lock and delivers the results. If any result has a callback, the IO thread delivers the
+//!    results instead.
 //!
 //! The IO thread ends its own steps with [`Step::collect_results`], and then delivers all results.
 //!
@@ -30,12 +31,13 @@
 //!
 //! The application's code runs inside the client in two places, and may call the client from there:
 //!
-//! - A callback or a waker runs on the IO thread. It may send, but must not wait for a result that this thread
+//! - A callback or a waker runs on the IO thread. It may send, but must not wait for a result that the IO thread
 //!   delivers.
 //! - A `tracing` subscriber runs inside a step. Its thread holds the lock, and must not take it again.
 //!
 //! In both places a call that waits for a result returns [`Error::WouldDeadlock`]: see [`Shared::check_may_block`]. A
-//! subscriber may also send records. It must not use the client otherwise, since other calls take the lock unchecked.
+//! subscriber may also send records. It must not use the client in any other way, since other calls take the lock
+//! without this check.
 //!
 //! See `io.rs` for the IO thread's loop, `blocking.rs` for a blocked caller, and `poller.rs` for the reads.
 
@@ -57,9 +59,9 @@ use crate::net::links::Links;
 use crate::net::security::Security;
 use crate::net::socket::{ReadHalf, Sockets};
 
-/// If the OS timer is set earlier than necessary, it is moved only when it would fire within this time. This is less
-/// than the 1 ms for which a batch accumulates records, so the timer that was set for one batch stays in place for the
-/// next few batches, which saves system calls.
+/// An OS timer that is set earlier than necessary is postponed only if it would fire within this time. The value is
+/// less than the 1 ms that a batch spends accumulating records. The timer for one batch therefore stays in place for
+/// the next few batches, which saves system calls.
 const TIMER_SOON_NANOS: u64 = 400_000;
 
 /// State shared by all threads of a client.
@@ -74,7 +76,7 @@ pub(super) struct Shared {
     room: Condvar,
     pub poller: Poller,
     pub failures: Failures,
-    /// Set when the IO thread has closed the client and delivered its last results.
+    /// Set when the IO thread has closed the client and delivered the last results.
     pub stopped: Arc<Signal<()>>,
 }
 
@@ -85,8 +87,8 @@ pub(super) struct Core {
     pub effects: Effects<Token>,
     sockets: Sockets,
     clock: Clock,
-    /// Host names to resolve. Lookups are only requested when a timer fires, which happens on the IO thread, so that
-    /// thread sees them right away.
+    /// Host names to resolve. Lookups are only requested when a timer fires. Timers fire on the IO thread, so that
+    /// thread sees the requests right away.
     pub lookups: Vec<String>,
     pub notifications: Notifications,
     pub cells: CellAllocator,

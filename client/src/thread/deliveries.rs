@@ -11,7 +11,8 @@ use super::failures::Failure;
 use super::signal::Signal;
 use crate::Error;
 
-/// Handle for the records of one [`send_all`](super::Producer::send_all). Dropping it does not cancel them.
+/// Handle for the records of one [`send_all`](super::Producer::send_all). Dropping the handle does not cancel the
+/// records.
 ///
 /// It is a `Future` for any runtime, and [`wait`](Self::wait) blocks on it. The reports are in the order of the
 /// records.
@@ -64,7 +65,7 @@ impl Deliveries {
     ///
     /// # Errors
     /// If any record was not accepted, or has failed. Inside a callback of the same client, records that are still in
-    /// flight have [`Error::WouldDeadlock`].
+    /// flight are reported as [`Error::WouldDeadlock`].
     pub fn wait(self) -> Result<Vec<Report>, SendAllError> {
         // If the client is gone, there is nothing to wait for, because a client reports all its records before it shuts
         // down.
@@ -87,7 +88,8 @@ impl Deliveries {
     }
 }
 
-/// Returns all reports, or all results if one is an error. Records without a result get the error `unfinished`.
+/// Returns all reports if every record succeeded, and otherwise all results. Records without a result get the error
+/// `unfinished`.
 fn summarize(
     results: Vec<Option<Result<Report, Failure>>>,
     unfinished: &Error,

@@ -32,9 +32,9 @@ pub struct Report {
     pub stages: Option<StageTimes>,
 }
 
-/// Handle for a record in flight. Dropping it does not cancel the record, and neither does a timeout around it: use
-/// [`Record::deadline`](crate::Record::deadline). If the record fails and the handle never returns that failure, the
-/// next flush reports it.
+/// Handle for a record in flight. Dropping the handle does not cancel the record, and neither does wrapping the handle
+/// in a timeout: use [`Record::deadline`](crate::Record::deadline). If the record fails and the handle never returns
+/// that failure, the next flush reports it.
 ///
 /// It is a `Future` for any runtime, and [`wait`](Self::wait) blocks on it.
 ///

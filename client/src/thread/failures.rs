@@ -1,7 +1,7 @@
 //! [`Failures`]: counts the failed records whose result the application has not received, for `flush` and `close`.
 //!
-//! A failure counts as new until its handle or a flush returns it. A flush adds the new failures to the client's
-//! reported totals. Each producer remembers those totals as of its own last flush, and its next flush returns
+//! A failure counts as new until the record's handle or a flush returns it. A flush adds the new failures to the
+//! client's reported totals. Each producer remembers those totals as of its own last flush, and its next flush returns
 //! everything that was added since. If two parts of a program share a client, a flush in one therefore never hides a
 //! failure from the other.
 
@@ -85,8 +85,8 @@ impl Failures {
 }
 
 impl Failure {
-    /// Returns one record's error to the application. Later flushes do not count that record, unless a flush already
-    /// has.
+    /// Returns one record's error to the application. Later flushes do not count that record, unless an earlier flush
+    /// has already counted it.
     pub(super) fn receive(self) -> Error {
         let mut state = self.failures.lock();
         if state.round == self.round

@@ -22,8 +22,8 @@ use crate::{Error, Offset, Position};
 
 /// Reads a share of its group's partitions, starting at the group's committed offsets.
 ///
-/// Every record is processed at least once, since commits cover only records that are [done](Received::done). They may
-/// finish in any order and on any thread. After a crash, the records since the last commit are returned again. The
+/// Every record is processed at least once, since commits cover only records that are [done](Received::done). Records
+/// may finish in any order and on any thread. After a crash, the records since the last commit are returned again. The
 /// client's IO thread sends the heartbeats. Commits, seeks and pauses are methods of [`Membership`], to which the
 /// consumer dereferences.
 ///
@@ -39,9 +39,9 @@ use crate::{Error, Offset, Position};
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// Async code calls [`recv`](Self::recv), or uses the consumer as a `futures_core::Stream`. Dropping the consumer
-/// commits and leaves the group in the background, once its in-progress records are done or dropped.
-/// [`close`](Self::close) does not wait for those records, and returns the outcome.
+/// Async code calls [`recv`](Self::recv), or uses the consumer as a `futures_core::Stream`. A dropped consumer commits
+/// and leaves the group in the background, once the in-progress records are done or dropped. [`close`](Self::close)
+/// does not wait for those records, and returns the outcome.
 pub struct GroupConsumer {
     membership: Arc<Membership>,
     group: Arc<str>,
@@ -108,7 +108,7 @@ impl GroupConsumer {
     /// The consumer stays usable after each of these:
     /// - [`Error::UnknownTopic`], once for a listed topic that does not exist. The topic is read as soon as it is
     ///   created.
-    /// - [`Error::NotDone`], once for a partition: a record was dropped, and automatic commits stop before it.
+    /// - [`Error::NotDone`], once for a partition: a record was dropped, and automatic commits do not advance past it.
     /// - [`Error::RecordsLost`]: retention or a trim deleted records before the group read them.
     /// - Any other partition error, a refusal by the coordinator, or a minute without contact with the coordinator.
     ///
@@ -154,14 +154,16 @@ impl GroupConsumer {
         std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose().and_then(unless_closed))
     }
 
-    /// Like [`close_within`](Self::close_within), with the [close timeout](crate::Builder::close_timeout) of 3 s by default.
+    /// Like [`close_within`](Self::close_within), but uses the [close timeout](crate::Builder::close_timeout), which
+    /// defaults to 3 s.
     pub fn close(self) -> Completion {
         let timeout = self.inner.close_timeout;
         self.close_within(timeout)
     }
 
     /// Makes the last automatic commit and leaves the group, without calling the rebalance callback. If closing takes
-    /// longer than `timeout`, the completion fails, and the next member gets the records since the last commit again.
+    /// longer than `timeout`, the completion fails, and the records since the last commit are redelivered to the next
+    /// member.
     pub fn close_within(self, timeout: Duration) -> Completion {
         self.act(|member| member.finish_event());
         self.leave(timeout)
@@ -200,10 +202,10 @@ impl Membership {
         self.begin(|member| member.commit())
     }
 
-    /// Commits one partition up to `offset`, the next record to process, with up to 4 KiB of metadata text. An offset
-    /// below the committed one has no effect, because only [`Admin::reset_group`](crate::Admin::reset_group) can
-    /// rewind. An offset beyond the partition's end fails with [`Error::OffsetOutOfRange`]. This call also commits
-    /// records that are not done.
+    /// Commits `offset` for one partition, together with up to 4 KiB of metadata text. `offset` identifies the next
+    /// record to process. An offset below the committed one has no effect, because only
+    /// [`Admin::reset_group`](crate::Admin::reset_group) can rewind. An offset beyond the partition's end fails with
+    /// [`Error::OffsetOutOfRange`]. This call also commits records that are not done.
     pub fn commit_offset(
         &self,
         topic: &str,
@@ -240,7 +242,7 @@ impl Membership {
         self.act(|member| member.seek(topic, partition, position)).ok_or(Error::Closed)?
     }
 
-    /// Returns no records of a partition until it is resumed or revoked.
+    /// Stops returning a partition's records until the partition is resumed or revoked.
     ///
     /// # Errors
     /// [`Error::NotAssigned`].
@@ -256,11 +258,11 @@ impl Membership {
         self.act(|member| member.pause(topic, partition, false)).ok_or(Error::Closed)?
     }
 
-    /// Rewinds each partition to its committed offset, so that dropped records and those of an aborted transaction are
-    /// returned again.
+    /// Rewinds each partition to its committed offset, so that records are returned again if they were dropped or their
+    /// transaction was aborted.
     ///
-    /// If the outcome of the last commit is unknown, the member rejoins its group. Once the transaction of that commit
-    /// has ended, the member gets its partitions back, with the offsets that were actually committed.
+    /// If the outcome of the last commit is unknown, the member rejoins its group. Once that commit's transaction has
+    /// ended, the member gets its partitions back, with the offsets that were actually committed.
     pub fn rewind_to_committed(&self) {
         self.act(|member| member.rewind_to_committed());
     }

@@ -35,8 +35,8 @@ pub struct PartitionLag {
     /// Time since the first unread record was appended, by the leader's clock. Zero if there is no lag. `None` if that
     /// record is unreadable, the lag is unknown, or the committed offset is beyond the end.
     pub lag_time: Option<Duration>,
-    /// Number of offsets that retention or a trim deleted before the group read them, since its last reset. Includes
-    /// those that no member has encountered yet.
+    /// Number of offsets that retention or a trim deleted before the group read them. Counts from the group's last
+    /// reset, and includes deleted offsets that no member has encountered yet.
     pub lost: u64,
 }
 
@@ -135,7 +135,8 @@ impl AsyncAdmin {
         }
     }
 
-    /// Returns the partitions that have a subscriber, an owner or a committed offset in a group, sorted by topic and number.
+    /// Returns a group's partitions, sorted by topic and number. A partition is included if it has a subscriber, an
+    /// owner or a committed offset.
     ///
     /// # Errors
     /// As for [`describe_group`](Self::describe_group).
@@ -154,8 +155,8 @@ impl AsyncAdmin {
         Ok(all)
     }
 
-    /// Like [`group_offsets`](Self::group_offsets), but also returns each partition's end offset and lag, in records
-    /// and in time.
+    /// Like [`group_offsets`](Self::group_offsets), but also returns each partition's end offset and lag. The lag is
+    /// given in records and in time.
     ///
     /// # Errors
     /// As for [`describe_group`](Self::describe_group). Also fails if a leader cannot be reached.
@@ -247,8 +248,8 @@ impl AsyncAdmin {
         self.ask_group(GroupRequest::Delete(GroupDelete { group: group.into() })).await.map(drop)
     }
 
-    /// Deletes dead groups in bulk, or their offsets for one topic. Returns the groups that were kept because they are
-    /// in use.
+    /// Deletes dead groups in bulk, or deletes only their offsets for one topic. Returns the groups that were kept
+    /// because they are in use.
     ///
     /// # Errors
     /// Fails if a coordinator cannot be reached. Some groups may already have been pruned, so retry the call.

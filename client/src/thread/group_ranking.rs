@@ -1,4 +1,4 @@
-//! Finds the consumer groups that are furthest behind, among thousands and within a time limit.
+//! Finds the consumer groups that are furthest behind. The search handles thousands of groups within a time limit.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,8 +69,8 @@ impl RankedGroup {
         Some(self.topics.as_ref()?.values().copied().fold(Lag::default(), Lag::and))
     }
 
-    /// Sort key that is greater for a group that needs more attention. Time is rounded to whole seconds, so that groups
-    /// that are keeping up do not change order with every call.
+    /// Sort key. A group that needs more attention has a greater key. Time is rounded to whole seconds, so that the
+    /// order of up-to-date groups does not change with every call.
     fn urgency(&self) -> impl Ord + use<> {
         let Lag { records, time, has_unknown_time, lost } = self.lag().unwrap_or_default();
         let is_stuck = self.group.state == GroupState::Stuck;
@@ -98,7 +98,7 @@ impl AsyncAdmin {
     /// Looks up the lag of these groups, and sorts them: stuck groups first, then those with a lag of unknown age, then
     /// by lag in seconds, then by lag in records. Groups whose lag is unknown come before those without a lag.
     ///
-    /// No more requests are sent after `time_max`, which leaves the lag of the remaining groups unknown.
+    /// No more requests are sent after `time_max`, so the lag of the remaining groups stays unknown.
     ///
     /// # Errors
     /// Only the blocking form fails, with [`Error::WouldDeadlock`].

@@ -34,8 +34,8 @@ pub(super) fn report(shared: &Shared, name: &str, found: Result<Vec<SocketAddr>,
     step.finish();
 }
 
-/// Head start that each bootstrap address gets over the next one, so that earlier addresses win among those that
-/// respond.
+/// Head start that each bootstrap address gets over the next one. If several addresses respond, the earlier one
+/// therefore wins.
 const HEAD_START: Duration = Duration::from_millis(50);
 
 /// Returns a bootstrap address that accepts connections, in both its configured and its resolved form.

@@ -72,7 +72,8 @@ use crate::net::security::Security;
 use crate::{Compression, Durability, Error, Partitioner, PolledProducer, Profile, Session};
 
 /// A client for one cluster. Cheap to clone. Shut it down with [`close`](Self::close), which returns the failures that
-/// the application has not received. Dropping the last clone or handle closes it too, but can only log them.
+/// the application has not received. Dropping the last clone or handle also closes the client, but then the failures
+/// are only logged.
 ///
 /// Create **one client per process**, and clone it for threads and tasks. Each client has its own IO thread,
 /// connections and batches, so many clients are slower than a single shared one. A child of `fork` must create its own
@@ -202,8 +203,8 @@ impl Client {
 
 impl Builder {
     /// A builder with the [profile](Self::profile) that `CORELOG_PROFILE` names, and the [addresses](Self::address) in
-    /// `CORELOG_BROKER`. If neither variable is set, it connects to `127.0.0.1:7420`. If the profile cannot be loaded,
-    /// [`connect`](Self::connect) fails.
+    /// `CORELOG_BROKER`. If neither variable is set, the client connects to `127.0.0.1:7420`. If the profile cannot be
+    /// loaded, [`connect`](Self::connect) fails.
     #[must_use]
     pub fn from_env() -> Self {
         let profile = Profile::from_env().map(Option::unwrap_or_default);
@@ -277,7 +278,7 @@ impl Builder {
     }
 
     /// Sets a latency objective: 99% of records should be delivered within this time. The client only measures latency,
-    /// and does not adjust any setting. [`Client::objective`] returns the figures, and
+    /// and does not adjust any setting to meet the objective. [`Client::objective`] returns the figures, and
     /// [`on_objective`](Self::on_objective) reports a miss.
     ///
     /// # Panics
@@ -321,8 +322,8 @@ impl Builder {
         self
     }
 
-    /// Rack or zone of the client. Its consumers fetch from replicas in the same rack, which saves traffic between
-    /// racks. [`ConsumerConfig::rack`] overrides it. Default none.
+    /// Rack or zone of the client. The client's consumers fetch from replicas in the same rack, which saves traffic
+    /// between racks. [`ConsumerConfig::rack`] overrides this setting. Default none.
     #[must_use]
     pub fn rack(mut self, rack: &str) -> Self {
         self.config.rack = Some(rack.to_owned());
@@ -336,8 +337,8 @@ impl Builder {
         self
     }
 
-    /// Maximum time that `close`, or dropping the last handle, waits. The default of 3 s outlasts a failover, and lets
-    /// three handles close one after another within Docker's 10 s grace period.
+    /// Maximum time to wait in `close`, or when the last handle is dropped. The default of 3 s outlasts a failover, and
+    /// lets three handles close one after another within Docker's 10 s grace period.
     #[must_use]
     pub fn close_timeout(mut self, timeout: Duration) -> Self {
         self.close_timeout = timeout;
@@ -352,8 +353,7 @@ impl Builder {
         self
     }
 
-    /// Maximum size of a batch, from 4 KiB to 16 MiB. Default 256 KiB. A record that exceeds it is sent in a batch of
-    /// its own.
+    /// Maximum size of a batch, from 4 KiB to 16 MiB. Default 256 KiB. A larger record is sent in a batch of its own.
     #[must_use]
     pub fn batch_bytes_max(mut self, bytes: usize) -> Self {
         self.config.producer.batch_bytes_max = bytes;
@@ -398,8 +398,8 @@ impl Builder {
         builder.start(security, None)
     }
 
-    /// Creates a producer without a thread, which the application polls. It connects when the first record is sent.
-    /// This call blocks only to resolve host names.
+    /// Creates a producer that has no thread and that the application polls. The producer connects when the first
+    /// record is sent. This call blocks only to resolve host names.
     ///
     /// # Errors
     /// As for [`connect_lazy`](Self::connect_lazy). `NotFound` if none of the host names can be resolved.

@@ -127,8 +127,8 @@ impl Notifications {
         pending.flushes.append(&mut self.tracker.take_completed());
     }
 
-    /// Marks the results with these tickets as delivered. Returns the flushes that waited for them, which must be
-    /// signaled outside the lock.
+    /// Marks the results with these tickets as delivered. Returns the flushes that were waiting for those results. The
+    /// caller must signal the flushes outside the lock.
     pub(super) fn end(
         &mut self,
         tickets: impl IntoIterator<Item = Ticket>,
@@ -154,7 +154,7 @@ pub(super) struct Ticket(u64);
 #[allow(clippy::large_enum_variant, reason = "an answer lives only until the lock is released")]
 pub(super) enum Answer {
     Request(Arc<Signal<Result<AdminReply, Error>>>, Result<AdminReply, Error>),
-    /// A consumer has a batch or error to take, or there is space for a sender.
+    /// A batch or an error is ready for a consumer, or space is available for a sender.
     Readable(Arc<Signal<()>>),
 }
 

@@ -26,7 +26,8 @@ pub(super) struct Poller {
     pub waker: Arc<Waker>,
     /// The epoll instance on which the IO thread sleeps. `None` on systems other than Linux.
     pub standby: Option<Standby>,
-    /// Whether blocked callers may borrow the sockets. False once all reads must happen on the IO thread.
+    /// Whether blocked callers may borrow the sockets. Becomes false when all further reads must happen on the IO
+    /// thread.
     may_lend: AtomicBool,
     is_lent: AtomicBool,
 }
@@ -38,7 +39,7 @@ pub(super) struct Reader {
     buffers: Buffers,
 }
 
-/// Lets the IO thread watch the sockets again when dropped.
+/// Dropping this guard lets the IO thread watch the sockets again.
 struct Loan<'a>(&'a Poller, &'a Standby);
 
 impl Poller {

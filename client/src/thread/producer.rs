@@ -31,14 +31,14 @@ const RECORDS_PER_STEP: usize = 1024;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// A [`tracing`] subscriber may send log lines as records, except for this client's own: a send from inside one of its
-/// log events returns [`Error::Full`].
+/// A [`tracing`] subscriber may send log lines as records, except for the lines that this client logs. A send from
+/// inside one of the client's log events returns [`Error::Full`].
 #[derive(Debug)]
 pub struct Producer {
     pub(super) inner: Arc<Inner>,
-    /// The client's failures as of this handle's creation, or its last flush.
+    /// The client's failures at the time when this handle was created or last flushed.
     seen: ReportedTotals,
-    /// Whether the producer has sent a record without a handle since its last flush.
+    /// Whether the producer has, since its last flush, sent a record without a handle.
     has_unflushed: AtomicBool,
 }
 
@@ -76,9 +76,9 @@ impl Producer {
         self.accept_with_handle(record, false)
     }
 
-    /// Sends many records with one handle. Records for the same partition share batches starting with the very first
-    /// record, and the caller is woken once. Blocks like [`send`](Self::send). This is not a transaction: each record
-    /// has its own result.
+    /// Sends many records with one handle. Records for the same partition are batched together from the very first
+    /// record on, and the caller is woken only once. Blocks like [`send`](Self::send). This is not a transaction: each
+    /// record has its own result.
     ///
     /// ```no_run
     /// # use corelog::{Client, Record};
@@ -141,7 +141,8 @@ impl Producer {
         next
     }
 
-    /// Sends a record without a handle. If it fails, the next [`flush`](Self::flush) or `close` reports it.
+    /// Sends a record without a handle. If the record fails, the next [`flush`](Self::flush) or `close` reports the
+    /// failure.
     ///
     /// # Errors
     /// If the record was not accepted.
@@ -158,8 +159,8 @@ impl Producer {
         self.accept(record, Token::Unreported, may_block)
     }
 
-    /// Creates a producer that reports deliveries to a callback instead of handles, which needs no allocation per
-    /// record and wakes no thread.
+    /// Creates a producer that reports deliveries to a callback instead of through handles. This avoids a per-record
+    /// allocation, and wakes no thread.
     ///
     /// The callback runs on the client's IO thread and gets the tag that the record was sent with. It must be quick and
     /// must not block. Sends from inside it never block either, but return [`Error::Full`]. A call that would wait for
@@ -176,7 +177,7 @@ impl Producer {
     }
 
     /// Sends lingering batches, and waits until the outcome of every previously sent record has been reported: every
-    /// handle is done and every callback has run. That takes at most the delivery timeout, or a record's longer
+    /// handle is done and every callback has run. That takes at most the delivery timeout, unless a record has a longer
     /// deadline.
     ///
     /// # Errors
@@ -195,7 +196,8 @@ impl Producer {
         self.report_failures()
     }
 
-    /// Like [`close_within`](Self::close_within), with the [close timeout](super::Builder::close_timeout) of 3 s by default.
+    /// Like [`close_within`](Self::close_within), but uses the [close timeout](super::Builder::close_timeout), which
+    /// defaults to 3 s.
     ///
     /// # Errors
     /// As for [`close_within`](Self::close_within).
@@ -208,7 +210,8 @@ impl Producer {
     ///
     /// # Errors
     /// As for [`flush`](Self::flush). [`Error::DeadlineExceeded`] if records are still pending. The client keeps
-    /// sending those for its other handles, whereas [`Client::close`] guarantees that none remain pending.
+    /// sending those records, because its other handles are still open. In contrast, [`Client::close`] guarantees that
+    /// none remain pending.
     pub fn close_within(mut self, timeout: Duration) -> Result<(), Error> {
         let shared = Arc::clone(&self.inner.shared);
         shared.check_may_block()?;

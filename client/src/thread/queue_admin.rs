@@ -19,7 +19,8 @@ use crate::{Error, ErrorCode, Offset, Position, Refusal};
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum QueueStart {
-    /// The oldest record of the topic. Records that a deleted queue of the same name has finished are skipped.
+    /// The oldest record of the topic. If a queue of the same name was deleted, the records that it finished are
+    /// skipped.
     Beginning,
     /// The oldest record of the topic, even if a deleted queue of the same name has finished it.
     Replay,
@@ -86,9 +87,10 @@ impl AsyncAdmin {
         Ok(all.into_iter().map(|it| it.queue).collect())
     }
 
-    /// Returns the status of a queue by partition, each with its `oldest` unfinished records, at most 1,000.
+    /// Returns a queue's status in each partition. Each status lists the partition's oldest unfinished records.
+    /// `oldest` says how many, up to 1,000.
     ///
-    /// With `oldest` above 0 the leaders also read the due times of the waiting records, for up to 200 ms each.
+    /// If `oldest` is above 0, each leader also spends up to 200 ms reading the due times of the waiting records.
     ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings).
@@ -169,8 +171,8 @@ impl AsyncAdmin {
         }
     }
 
-    /// Makes the leased and retrying jobs with these offsets due immediately, and returns how many there were. A leased
-    /// job's current delivery is not counted, and its worker can no longer acknowledge it.
+    /// Releases the leased and retrying jobs at these offsets, so that they are due immediately. Returns how many there
+    /// were. A leased job's current delivery is not counted, and its worker can no longer acknowledge it.
     ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings).
@@ -233,9 +235,9 @@ impl AsyncAdmin {
         }
     }
 
-    /// Deletes a queue. Running workers get an error. The records stay in the topic, unless its policy is `queue` and all its
-    /// other queues have finished them. A later queue of the same name does not
-    /// deliver the finished records again, unless it is created with [`QueueStart::Replay`].
+    /// Deletes a queue. Running workers get an error. The records stay in the topic, unless the topic's policy is
+    /// `queue` and all the topic's other queues have finished them. A later queue of the same name does not deliver the
+    /// finished records again, unless it is created with [`QueueStart::Replay`].
     ///
     /// # Errors
     /// As for [`queue_settings`](Self::queue_settings).

@@ -18,8 +18,8 @@ pub struct ReadToEnd {
 
 impl Client {
     /// Returns the records currently in a topic, in offset order within each partition. The iterator blocks, and ends
-    /// after the last of them. It also finds the end of a compacted topic, whose last offsets may have no records. It
-    /// uses read-committed isolation, so a partition ends before its oldest open transaction.
+    /// after the last of those records. It also finds the end of a compacted topic, whose last offsets may have no
+    /// records. It uses read-committed isolation, so a partition ends before its oldest open transaction.
     ///
     /// ```no_run
     /// # let client = corelog::Builder::from_env().connect()?;

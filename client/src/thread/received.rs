@@ -1,4 +1,4 @@
-//! A consumer group's records and batches, which are only committed after the application has marked them done.
+//! A consumer group's records and batches, which are committed only after the application has marked them done.
 
 use std::ops::Deref;
 use std::sync::{Arc, Weak};
@@ -17,9 +17,9 @@ pub type GroupBatch = Received<FetchedBatch>;
 
 /// A record or a batch that a [`GroupConsumer`](super::GroupConsumer) has returned. It dereferences to its content.
 ///
-/// Call [`done`](Self::done) when the work on it is complete. If it is dropped before that, for example because of an
-/// error, a panic or a canceled task, the group receives it again after a restart or a rebalance. The member reports
-/// [`Error::NotDone`](crate::Error::NotDone).
+/// Call [`done`](Self::done) when the record or batch has been processed. If it is dropped before that, for example
+/// because of an error, a panic or a canceled task, the group receives it again after a restart or a rebalance. The
+/// member reports [`Error::NotDone`](crate::Error::NotDone).
 #[must_use = "call `done` after the work, or the group commits nothing from here on"]
 pub struct Received<D> {
     content: D,

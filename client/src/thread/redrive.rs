@@ -25,7 +25,8 @@ const REDRIVE_RECORDS: u32 = 200;
 /// receive the letter again. The next redrive does not wait out the delay, but makes the letter due immediately.
 const NOT_CHOSEN_DELAY_MS: u32 = 24 * 60 * 60 * 1_000;
 
-/// The dead letters that [`AsyncAdmin::redrive`] sends back: those that meet all conditions. The default selects all.
+/// Selects the dead letters that [`AsyncAdmin::redrive`] sends back. A letter must meet all conditions. The default
+/// selects all letters.
 ///
 /// ```
 /// let mut timeouts = corelog::queue::DeadLetters::default();
@@ -68,7 +69,8 @@ impl AsyncAdmin {
     /// Sends the selected dead letters of a queue back to their original partitions. Other queues on the topic do not
     /// deliver them again.
     ///
-    /// Each letter is sent back once. An interrupted call, or two calls at the same time, may send some twice.
+    /// Each letter is sent back once. However, some may be sent twice if a call is interrupted, or if two calls run at
+    /// the same time.
     ///
     /// The letters are sent with this client's compression. If jobs fit the batch limit only when compressed, connect
     /// with [`Compression::Zstd`](crate::Compression::Zstd).
@@ -126,8 +128,8 @@ impl AsyncAdmin {
     ) -> Result<(), Error> {
         self.ask_status(&letters.topic, partition, QueueRequest::Configure(letters.creation()))
             .await?;
-        // Make the dead letters that earlier calls released due now. They are then delivered before any letter at or
-        // beyond `end`, where this call stops.
+        // Earlier calls may have released dead letters. Make those letters due now, so that they are delivered before
+        // any letter at or beyond `end`, where this call stops.
         self.release_jobs(&letters.topic, &letters.queue, partition, Offset(0)..Offset(u64::MAX))
             .await?;
         // If a job is sent back and fails again during this call, its new dead letter is left for the next redrive.

@@ -24,9 +24,9 @@ pub type JobResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 /// Runs a handler for each job of a queue, with a concurrency limit and a clean shutdown.
 ///
 /// - The runner leases only as many jobs as it can start, and keeps their leases while they run.
-/// - A handler that returns `Ok` accepts its job. An error or a panic is logged, releases the job, and becomes the
-///   job's dead-letter reason. A handler may also acknowledge the job itself, for example with [`Job::reject`], in
-///   which case the runner does not.
+/// - A handler that returns `Ok` accepts its job. If a handler fails or panics, the runner logs the cause, releases the
+///   job, and uses the cause as the job's dead-letter reason. A handler may also acknowledge the job itself, for
+///   example with [`Job::reject`], in which case the runner sends no acknowledgment.
 /// - A handler that exceeds [`QueueConfig::processing_max`] loses its job, but occupies its concurrency slot until it
 ///   returns. [`Job::lease_lost`] tells the handler when to give up.
 /// - The runner waits out outages of any length.
@@ -61,8 +61,8 @@ struct Running<F> {
 type Task = (Job, Arc<Signal<JobResult>>);
 
 impl Client {
-    /// Prepares a runner for a queue: the name of a topic, or a [`QueueConfig`]. The runner creates the queue if
-    /// necessary.
+    /// Prepares a runner for a queue, which is specified by a topic name or a [`QueueConfig`]. The runner creates the
+    /// queue if necessary.
     pub fn worker(&self, queue: impl Into<QueueConfig>) -> JobRunner {
         JobRunner {
             client: self.clone(),
@@ -101,9 +101,9 @@ impl JobRunner {
     /// the running jobs.
     ///
     /// # Errors
-    /// Fails on a permanent error, after the running jobs have finished: the topic or queue was deleted, access is
-    /// denied, or the queue's settings differ from the requested ones. Also fails if the brokers stayed unreachable
-    /// during the shutdown, in which case finished jobs will run again.
+    /// Fails if the topic or queue was deleted, access is denied, or the queue's settings differ from the requested
+    /// ones. These permanent errors are returned after the running jobs have finished. Also fails if the brokers stayed
+    /// unreachable during the shutdown, in which case finished jobs will run again.
     pub async fn run_until<F: Future<Output = JobResult>>(
         self,
         shutdown: impl Future,
@@ -147,7 +147,7 @@ impl JobRunner {
         context: &mut Context<'_>,
     ) -> Poll<QueueError> {
         // An isolated job is suspected of crashing workers, and is blamed if this worker dies. No other job may start
-        // alongside it, because that job could be the one that causes the crash.
+        // alongside it, because the other job could be the real cause of a crash.
         while running.len() < self.concurrency && (running.is_empty() || !worker.holds_isolated()) {
             let jobs =
                 match std::task::ready!(worker.poll(context, self.concurrency - running.len())) {

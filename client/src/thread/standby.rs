@@ -1,4 +1,4 @@
-//! The standby, on which the IO thread sleeps: an epoll instance with a timer, a waker and the client's sockets.
+//! The IO thread sleeps on the standby, an epoll instance that contains a timer, a waker and the client's sockets.
 //!
 //! The standby lets another thread remove the sockets or reset the timer without waking the IO thread. It exists only
 //! on Linux. On other systems, the IO thread sleeps on the sockets directly.

@@ -17,7 +17,8 @@ use super::{Client, Inner};
 use crate::Error;
 use crate::engine::{Ack, ConsumerId, QueueConfig, QueueError, Receipt, RequestId, Worker};
 
-/// Leases the records of a queue. A topic may have more workers than partitions. [`Client::worker`] has a ready-made loop.
+/// Leases the records of a queue. A topic may have more workers than partitions. [`Client::worker`] provides a
+/// ready-made loop.
 ///
 /// ```no_run
 /// # use corelog::{Builder, queue::QueueConfig};
@@ -53,16 +54,17 @@ pub struct QueueWorker {
 ///
 /// The client renews the lease while the job is held, up to [`QueueConfig::processing_max`].
 ///
-/// Each acknowledgment returns a [`Completion`]. Awaiting it sends the acknowledgment immediately, and reports whether
-/// it is durable. Otherwise the acknowledgment is sent with the worker's next fetch, or after at most 25 ms.
+/// Each acknowledgment returns a [`Completion`]. Awaiting the completion sends the acknowledgment immediately, and
+/// reports whether the acknowledgment is durable. Otherwise the acknowledgment is sent with the worker's next fetch, or
+/// after at most 25 ms.
 #[derive(Debug)]
 pub struct Job {
     /// `None` once the job is acknowledged.
     handle: Option<Arc<Handle>>,
     receipt: Receipt,
     record: QueueRecord,
-    /// Set if the job is run by a runner, which acknowledges the job if the handler does not. The flag becomes true
-    /// once the runner or the handler has acknowledged it.
+    /// Present if a runner runs the job. The runner acknowledges the job if the handler does not. The flag becomes true
+    /// once the runner or the handler has acknowledged the job.
     is_answered: Option<Arc<AtomicBool>>,
 }
 
@@ -81,7 +83,7 @@ struct Watching<'a> {
     call: Option<RequestId>,
 }
 
-/// Keeps the engine's worker alive for its jobs.
+/// Keeps the engine's worker alive as long as any of its jobs exists.
 #[derive(Debug)]
 struct Handle {
     inner: Arc<Inner>,
@@ -187,15 +189,16 @@ impl QueueWorker {
         self.handle.ack(&receipts.into_iter().collect::<Vec<_>>(), ack)
     }
 
-    /// Like [`close_within`](Self::close_within), with the [close timeout](crate::Builder::close_timeout) of 3 s by default.
+    /// Like [`close_within`](Self::close_within), but uses the [close timeout](crate::Builder::close_timeout), which
+    /// defaults to 3 s.
     pub fn close(self) -> Completion {
         let timeout = self.handle.inner.close_timeout;
         self.close_within(timeout)
     }
 
     /// Completes when all acknowledgments so far have finished. Async programs should await this before they exit. The
-    /// completion fails if an acknowledgment is still pending after `timeout`, or after 30 s without a broker, in which
-    /// case that job may run again.
+    /// completion fails if an acknowledgment is still pending after `timeout`, or after no broker has been reachable
+    /// for 30 s. The affected job may then run again.
     pub fn close_within(self, timeout: Duration) -> Completion {
         Completion::begin(&self.handle.inner, |engine, now, effects| {
             engine.worker(now, self.handle.id, effects, |worker| worker.drain_within(timeout))
@@ -269,13 +272,13 @@ impl Job {
         self.receipt
     }
 
-    /// Marks the job as done. After a successful completion, the queue never delivers it again.
+    /// Marks the job as done. Once the completion has succeeded, the queue never delivers the job again.
     pub fn accept(self) -> Completion {
         self.finish(&Ack::Accept)
     }
 
-    /// Marks the job as failed, so that it is redelivered after the queue's backoff. If this was its last allowed
-    /// delivery, it is rejected instead.
+    /// Marks the job as failed, so that it is redelivered after the queue's backoff. If this was the last allowed
+    /// delivery, the job is rejected instead.
     pub fn release(self) -> Completion {
         self.finish(&Ack::Release(None))
     }
@@ -295,7 +298,7 @@ impl Job {
         self.finish(&Ack::Reject(reason.into()))
     }
 
-    /// Returns the job to the queue unprocessed, for example at shutdown. It is due again immediately, and this
+    /// Returns the job to the queue unprocessed, for example at shutdown. The job is due again immediately, and this
     /// delivery is not counted.
     pub fn give_back(self) -> Completion {
         self.finish(&Ack::Return)
@@ -307,9 +310,9 @@ impl Job {
         self.handle().ack(&[self.receipt], &Ack::Renew(Some(length)))
     }
 
-    /// The time at which the lease expires, unless a renewal is confirmed first. If the lease has or may have ended,
-    /// this time is not in the future. A broker also ends the lease 5 s after the worker's connection closes, unless
-    /// the worker reconnects.
+    /// The time at which the lease expires, unless a renewal is confirmed first. If the lease has ended, or may have,
+    /// the result is the present or a past time. A broker also ends the lease 5 s after the worker's connection closes,
+    /// unless the worker reconnects.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         // Read the clock before the remaining time, so that a delay between the two reads makes the deadline earlier
@@ -318,15 +321,15 @@ impl Job {
             + self.handle().act(|worker| worker.time_left(self.receipt)).unwrap_or_default()
     }
 
-    /// Whether a broker has reported that the lease has ended, because it expired or because an operator released or
-    /// canceled the job. Unlike the [`deadline`](Self::deadline), this is not affected by an outage.
+    /// Whether a broker has reported the end of the lease. The lease may have expired, or an operator may have released
+    /// or canceled the job. Unlike the [`deadline`](Self::deadline), this is not affected by an outage.
     #[must_use]
     pub fn has_lease_ended(&self) -> bool {
         self.handle().act(|worker| worker.has_lease_ended(self.receipt)).unwrap_or(true)
     }
 
-    /// Completes when another worker may have the job: a renewal was refused, or the [`deadline`](Self::deadline) has
-    /// passed.
+    /// Completes as soon as another worker could be holding the job, that is, when a renewal was refused, or the
+    /// [`deadline`](Self::deadline) has passed.
     ///
     /// A handler that must not run twice concurrently should stop at that point. After a broker outage the lease may
     /// still be valid, so acknowledging the job is worth a try.

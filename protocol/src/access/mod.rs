@@ -4,7 +4,7 @@
 //! - A resource is a topic, a group, a transactional id or the cluster, identified by a [`ResourceKind`] and a name.
 //! - A [`Rule`] (an ACL in Kafka) allows or denies one [`Operation`] on the resources that match a [`Pattern`].
 //! - A [`Membership`] applies a role's ACL rules to a principal. A role cannot be a member of another role.
-//! - A [`Quota`] limits the load of a principal or a client id, or the disk space of topics.
+//! - A [`Quota`] limits either the load that a principal or a client id generates, or the disk space that topics use.
 //!
 //! A deny rule takes precedence over an allow rule, and a request that matches no rule is denied. The [`BuiltInRole`]s
 //! need no rules. The broker's controller stores the rules and makes the decisions.

@@ -14,11 +14,11 @@ pub const PRINCIPAL_BYTES_MAX: usize = 512;
 const USER: &str = "User:";
 const ROLE: &str = "Role:";
 
-/// Prefix of the name of a token holder. User names cannot contain `=`, so a token holder can never impersonate a
-/// password user.
+/// Prefix of a token holder's name. User names cannot contain `=`, so a token holder can never impersonate a password
+/// user.
 const TOKEN_PREFIX: &str = "JWT=";
 
-/// An invalid name. The message states the violated rule and never quotes the name, which may come from an
+/// An invalid name. The message states the violated rule. It never quotes the name, because the name may come from an
 /// unauthenticated client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{rule}")]
@@ -41,7 +41,7 @@ pub fn check_user_name(name: &str) -> Result<(), NameError> {
     })
 }
 
-/// An identity or a role. Clones share the same string, which contains no control characters.
+/// An identity or a role. Clones share the same string. The string contains no control characters.
 ///
 /// | Text | Meaning |
 /// | --- | --- |
@@ -108,7 +108,7 @@ impl Principal {
         Self::parse(&[USER, TOKEN_PREFIX, subject].concat())
     }
 
-    /// The principal that matches every authenticated client in an ACL rule.
+    /// The principal that an ACL rule uses to match every authenticated client.
     #[must_use]
     pub fn everyone() -> Self {
         Self(Self::EVERYONE.into())
@@ -146,7 +146,7 @@ impl Principal {
     }
 }
 
-/// Checks a name from a certificate or a token, with its prefix.
+/// Checks a name from a certificate or a token. The name includes its prefix.
 fn check_external_name(name: &str) -> Result<(), NameError> {
     let (prefix, value) = name.split_once('=').unwrap_or_default();
     // A subject starts with an attribute's keyword or numeric OID.
@@ -190,8 +190,8 @@ pub enum BuiltInRole {
     Admin,
     /// May describe every resource and its configs.
     Monitor,
-    /// Has the permissions of `Monitor`, plus AlterConfigs on the cluster, which is required for operations such as a
-    /// drain.
+    /// Has the permissions of `Monitor`, plus AlterConfigs on the cluster. Operations such as a drain require
+    /// AlterConfigs.
     Operator,
 }
 

@@ -1,4 +1,4 @@
-//! Quotas: limits on the load of a user or a client id, and on the disk space of topics.
+//! Quotas: limits on the load that a user or a client id generates, and on the disk space that topics use.
 
 use std::fmt;
 

@@ -65,7 +65,7 @@ macro_rules! numbered {
 }
 
 numbered! {
-    /// The operation that a request needs permission for on a resource.
+    /// An operation on a resource. A request needs permission for its operation.
     Operation {
         /// In an ACL rule, matches every operation.
         All = 2,
@@ -175,7 +175,7 @@ pub enum Pattern {
 }
 
 impl Pattern {
-    /// Parses the short form that `Display` writes: `orders` is literal, `orders*` is a prefix, and `*` is the
+    /// Parses the short form produced by `Display`: `orders` is literal, `orders*` is a prefix, and `*` is the
     /// wildcard.
     #[must_use]
     pub fn from_text(text: &str) -> Self {
@@ -280,8 +280,8 @@ impl Rule {
     /// Checks the pattern, as the broker does.
     ///
     /// # Errors
-    /// If the name is empty or too long, contains a control character, or is not the cluster's name in a rule on the
-    /// cluster.
+    /// If the name is empty or too long, or contains a control character. Also fails if a rule on the cluster uses any
+    /// name other than the cluster's.
     pub fn check(&self) -> Result<(), NameError> {
         let name = self.pattern.name();
         if !(1..=RESOURCE_NAME_BYTES_MAX).contains(&name.len()) {

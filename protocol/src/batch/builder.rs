@@ -51,7 +51,7 @@ pub enum PushError {
 
 impl BatchBuilder {
     /// Creates a builder for batches of at most `bytes_max` bytes, header included, and at most `records_max` records.
-    /// The buffer grows as needed and keeps its size.
+    /// The buffer grows as needed and never shrinks.
     ///
     /// # Panics
     /// If `bytes_max` is too small for a record or is above 1 GiB, or `records_max` is 0 or above
@@ -70,8 +70,8 @@ impl BatchBuilder {
         }
     }
 
-    /// Sets the producer of this batch and the sequence of its first record. [`clear`](Self::clear) removes the
-    /// producer.
+    /// Sets the batch's producer, and the sequence number of the batch's first record. [`clear`](Self::clear) removes
+    /// the producer.
     ///
     /// # Panics
     /// If the id, epoch or sequence exceeds its maximum: see [`BatchHeader`].
@@ -148,8 +148,8 @@ impl BatchBuilder {
         &self.buffer
     }
 
-    /// Finishes the batch and returns its buffer, for a send queue. The builder is reset and uses `spare` as its new
-    /// buffer, discarding the contents of `spare`.
+    /// Finishes the batch and returns its buffer, so that the caller can queue it for sending. The builder is reset and
+    /// uses `spare` as its new buffer, discarding the contents of `spare`.
     pub fn take(&mut self, spare: Vec<u8>) -> Vec<u8> {
         self.finish();
         let batch = std::mem::replace(&mut self.buffer, spare);

@@ -26,8 +26,8 @@ impl RecordCheck {
         }
     }
 
-    /// Checks the next records of the same batch: at least one, and then until `bytes_max` bytes are checked. Returns
-    /// true when all records are valid.
+    /// Continues checking the same batch. Checks at least one record, and stops once `bytes_max` bytes have been
+    /// checked. Returns true when all records have been checked and are valid.
     pub fn advance(&mut self, batch: &BatchView<'_>, bytes_max: usize) -> Result<bool, BatchError> {
         let header = batch.header();
         let all = batch.record_bytes();
@@ -61,7 +61,7 @@ impl RecordCheck {
 pub struct RecordSummary {
     /// The maximum record timestamp. Some Kafka clients write a different value into the header.
     pub max_timestamp: i64,
-    /// The minimum record timestamp, ignoring -1, which means "no timestamp". `i64::MAX` if no record has one.
+    /// The minimum record timestamp, ignoring -1, which means "no timestamp". `i64::MAX` if no record has a timestamp.
     pub min_timestamp: i64,
     /// Uncompressed size of the largest record, including its length field.
     pub record_bytes_max: usize,
@@ -106,7 +106,7 @@ impl Delays {
     }
 }
 
-/// The timestamp of a record that has none.
+/// The value that means "this record has no timestamp".
 const NO_TIMESTAMP: i64 = -1;
 
 impl RecordSummary {

@@ -1,6 +1,6 @@
 //! [`Effort`]: measures the work of decompressing and parsing batches, and aborts it at a limit.
 
-/// The estimated work of decompressing and parsing batches, in units of about a nanosecond.
+/// An estimate of the work needed to decompress and parse batches, in units of about a nanosecond.
 ///
 /// The size of a batch says little about that work: 568 bytes can hold 8 million headers. A function that takes an
 /// `Effort` fails soon after the limit is reached. If the effort [is exhausted](Self::is_exhausted) at that point, the
@@ -26,7 +26,8 @@ impl Effort {
         Self::up_to(u64::MAX)
     }
 
-    /// Returns the same limit with a higher cost per record, for a caller that also copies or sorts each record.
+    /// Returns an effort with the same limit but a higher cost per record, for a caller that also copies or sorts each
+    /// record.
     #[must_use]
     pub const fn with_copies(self) -> Self {
         Self { item_work: 100, ..self }

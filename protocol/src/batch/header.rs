@@ -14,14 +14,15 @@ pub const BATCH_HEADER_BYTES: usize = 44;
 /// The format of batches that this crate writes and reads: Kafka's magic byte.
 pub const BATCH_FORMAT: u8 = 2;
 
-/// The shortest record: length, attributes, both deltas, no key, no value and no headers take one byte each.
+/// Size of the shortest record. Its length, attributes, two deltas, null key, null value and header count take one byte
+/// each.
 pub const RECORD_BYTES_MIN: usize = 7;
 
 /// Maximum number of records in a batch. Without this limit, a tiny compressed batch could claim a huge range of
 /// offsets.
 pub const RECORDS_PER_BATCH_MAX: u32 = 1 << 20;
 
-/// Maximum number of offsets in a batch without records. A restore skips offsets with such a batch.
+/// Maximum number of offsets in a batch without records. A restore uses such a batch to skip offsets.
 pub const EMPTY_BATCH_OFFSETS_MAX: u32 = 1 << 30;
 
 /// The maximum epoch of a producer id.
@@ -124,7 +125,7 @@ impl BatchFlags {
     pub const APPEND_TIME: Self = Self(1 << 3);
     /// The batch belongs to a transaction.
     pub const TRANSACTIONAL: Self = Self(1 << 4);
-    /// The batch holds a marker written by the broker instead of a producer's records.
+    /// The batch holds a marker that the broker wrote. It holds no records from a producer.
     pub const CONTROL: Self = Self(1 << 5);
 
     pub(super) const MARKER: Self = Self(Self::TRANSACTIONAL.0 | Self::CONTROL.0);
@@ -246,7 +247,8 @@ pub(super) fn is_producer_in_range(id: ProducerId, epoch: u16, sequence: u32) ->
 }
 
 impl BatchHeader {
-    /// The header of a batch before its first record. Kafka writes -1 into all three fields of an absent producer.
+    /// The header of a batch that has no records yet. If there is no producer, Kafka writes -1 into all three producer
+    /// fields.
     pub(crate) const BLANK: Self = Self {
         compression: Compression::None,
         flags: BatchFlags::NONE,
@@ -279,7 +281,7 @@ impl BatchHeader {
     }
 
     /// Reads the header at the start of `bytes`, and runs the checks that do not need the batch length. `records_len`
-    /// is set to the number of bytes given after the header.
+    /// is set to the number of bytes that follow the header in `bytes`.
     #[inline]
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
         let Some((bytes, records)) = bytes.split_first_chunk::<BATCH_HEADER_BYTES>() else {

@@ -8,7 +8,8 @@ use crate::ids::ProducerId;
 /// Length of every marker.
 pub const MARKER_BYTES: usize = BATCH_HEADER_BYTES + 17;
 
-/// Position of the outcome: it is the last of the key's four bytes, which follow the first five bytes of the record.
+/// Position of the outcome. The outcome is the last of the key's four bytes, and the key starts five bytes into the
+/// record.
 const OUTCOME_AT: usize = BATCH_HEADER_BYTES + 8;
 
 /// How a transaction has ended.

@@ -1,6 +1,6 @@
 //! Batches: the unit in which records are sent and stored. A batch is built once, by the producer.
 //!
-//! A batch is Kafka's record batch v2 starting at its checksum. The broker writes the 17 bytes before the checksum, as
+//! A batch is a Kafka v2 record batch from the checksum onward. The broker writes the 17 bytes before the checksum, as
 //! the end of the [entry header](crate::entry).
 //!
 //! ```text
@@ -9,9 +9,9 @@
 //! └──────────────┴────────┴────────┴───
 //! ```
 //! - [`BatchBuilder`] writes a batch into a buffer that it reuses.
-//! - [`BatchView`] reads a batch without copying. Its checks are separate calls, so that the broker does each exactly
-//!   once: [`BatchView::check_header`] when the header has arrived, [`BatchView::check_crc`] and
-//!   [`BatchView::check_produced`] when the whole batch has arrived.
+//! - [`BatchView`] reads a batch without copying. Its checks are separate calls, so that the broker runs each exactly
+//!   once. The broker calls [`BatchView::check_header`] when the header has arrived, and then [`BatchView::check_crc`]
+//!   and [`BatchView::check_produced`] when the whole batch has arrived.
 //!
 //! The offset of a record is the entry's base offset plus the record's offset delta. A producer's batch has a record
 //! for every offset. Compaction leaves holes in the offsets, so readers of a log use [`BatchView::parse_stored`].

@@ -111,7 +111,7 @@ impl NewRecord<'_> {
             && self.headers.iter().all(|header| header.name.len() <= HEADER_NAME_BYTES_MAX)
     }
 
-    /// Returns the encoded length without and with the length field.
+    /// Returns the encoded length twice: first without the length field, then with it.
     #[inline]
     pub(crate) fn encoded_bytes(&self, timestamp_delta: i64, offset_delta: u32) -> (usize, usize) {
         let headers: usize = self
@@ -209,7 +209,8 @@ impl<'a> Record<'a> {
         Self::take_if(bytes, header, offset_delta_min, |_| true)
     }
 
-    /// Like [`Self::take`], but fails without reading the headers unless `may_read` accepts the header count.
+    /// Like [`Self::take`], but first passes the header count to `may_read`. If `may_read` returns false, fails without
+    /// reading the headers.
     #[inline(always)]
     pub(crate) fn take_if(
         bytes: &mut &'a [u8],

@@ -18,7 +18,7 @@ pub struct BatchView<'a> {
 }
 
 impl<'a> BatchView<'a> {
-    /// Runs all checks of a producer's batch. The records of a compressed batch are not checked.
+    /// Runs all checks on a producer's batch. The records of a compressed batch are not checked.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let view = Self::check_header(bytes)?;
         view.check_crc()?;
@@ -26,8 +26,8 @@ impl<'a> BatchView<'a> {
         Ok(view)
     }
 
-    /// Runs all checks of a batch from a log, which compaction may have left with holes in its offsets, or without
-    /// records. The records of a compressed batch are not checked.
+    /// Runs all checks on a batch from a log. After compaction, such a batch may have holes in its offsets, or no
+    /// records at all. The records of a compressed batch are not checked.
     pub fn parse_stored(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let view = Self::check_header(bytes)?;
         view.check_crc()?;
@@ -37,7 +37,8 @@ impl<'a> BatchView<'a> {
         Ok(view)
     }
 
-    /// Checks the header, and that `bytes` can hold its records. Accepts a compacted batch. Takes a few nanoseconds.
+    /// Checks the header, and checks that `bytes` is long enough for the declared records. Accepts a compacted batch.
+    /// Takes a few nanoseconds.
     #[inline(always)]
     pub fn check_header(bytes: &'a [u8]) -> Result<Self, BatchError> {
         let header = BatchHeader::check(bytes, bytes.len())?;
@@ -52,8 +53,8 @@ impl<'a> BatchView<'a> {
         self.check_crc_against(crc32c(&self.bytes[4..]))
     }
 
-    /// Compares the checksum with one that was [computed](crate::checksum::Crc) while the batch arrived, over all bytes
-    /// after the first four.
+    /// Compares the stored checksum with one that was [computed](crate::checksum::Crc) while the batch was arriving.
+    /// The computed checksum must cover all bytes after the first four.
     #[inline]
     pub fn check_crc_against(&self, computed: u32) -> Result<(), BatchError> {
         if computed == self.stored_crc {
@@ -144,8 +145,8 @@ impl<'a> BatchView<'a> {
         Ok(Some(record.with_time_of(header)))
     }
 
-    /// Iterates over the records without copying. Checks each record, and ends after the first error. The only item of
-    /// a compressed batch is [`BatchError::Compressed`].
+    /// Iterates over the records without copying. Checks each record, and ends after the first error. For a compressed
+    /// batch, the iterator yields only [`BatchError::Compressed`].
     pub fn records(&self) -> Records<'a> {
         Records {
             bytes: self.record_bytes(),

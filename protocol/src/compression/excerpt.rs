@@ -6,7 +6,7 @@ use crate::batch::{BATCH_HEADER_BYTES, BatchHeader, BatchView, Compression, Effo
 
 /// Maximum total number of records and headers in an excerpt, unless its first record alone has more.
 const EXCERPT_ITEMS_MAX: usize = 16_384;
-/// An excerpt ends with the record that reaches this size.
+/// An excerpt ends with the record that brings it to this size.
 const EXCERPT_BYTES: usize = 1 << 20;
 
 /// Some consecutive records of a stored batch.
@@ -21,7 +21,7 @@ pub struct Excerpt {
 }
 
 impl Codec {
-    /// Returns the first records of a stored batch starting at this offset delta.
+    /// Returns an excerpt from a stored batch. The excerpt starts at this offset delta.
     ///
     /// # Errors
     /// As [`Self::open`].

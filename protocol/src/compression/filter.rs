@@ -19,12 +19,13 @@ impl Codec {
         self.walk(batch, |record, _| visitor(record)).map(drop)
     }
 
-    /// Returns a stored batch with only the records that `keep` accepts: `batch` itself if it accepts all.
+    /// Returns a stored batch with only the records that `keep` accepts. If `keep` accepts all records, returns `batch`
+    /// itself.
     ///
     /// The kept records are copied byte for byte, and the header keeps its flags, offsets, base timestamp and producer.
     /// Its maximum timestamp is recomputed from the kept records, if there are any. The codec stays the same, unless
-    /// the records are shorter uncompressed, so an empty batch is never compressed. The result can be longer than
-    /// `batch` if the producer compressed better, but never longer than the uncompressed batch.
+    /// the records are shorter without compression. An empty batch is therefore never compressed. The result can be
+    /// longer than `batch` if the producer compressed better, but never longer than the uncompressed batch.
     ///
     /// ```
     /// use corelog_protocol::batch::{BatchBuilder, NewRecord};

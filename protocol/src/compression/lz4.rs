@@ -6,7 +6,7 @@ use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInf
 
 use super::PackFault;
 
-/// Magic number of an LZ4 frame. Requiring it rejects the legacy format with its 8 MiB blocks.
+/// Magic number of an LZ4 frame. It is required, which rules out the legacy format with its 8 MiB blocks.
 const MAGIC: [u8; 4] = 0x184d_2204u32.to_le_bytes();
 
 /// Appends the frame to `out`. Returns false on failure, in which case the appended bytes are invalid.

@@ -23,7 +23,7 @@ use crate::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression, Effor
 /// batch must fit into a frame.
 pub const UNPACKED_BYTES_MAX: usize = 16 << 20;
 
-/// Buffers that grew beyond this for one large batch are not reused.
+/// A buffer is not reused if a large batch made it grow beyond this size.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
 /// Cost of building the tables for one Zstandard block. A block can be as short as a few bytes.

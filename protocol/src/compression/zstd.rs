@@ -11,14 +11,15 @@ use super::PackFault;
 /// Compression level 3, the library's default. Higher levels are much slower and barely shrink a 256 KiB batch further.
 const LEVEL: i32 = zstd::DEFAULT_COMPRESSION_LEVEL;
 
-/// Maximum window size, as log2 of bytes. The library allocates whatever window a frame declares, and 2^24 is the
-/// 16 MiB maximum for a whole batch.
+/// Maximum window size in bytes, as a base-2 logarithm. A limit is needed because the library allocates whatever window
+/// a frame declares. 2^24 bytes is 16 MiB, the maximum size of a whole batch.
 const WINDOW_LOG_MAX: u32 = 24;
 
 /// Minimum growth of the output buffer.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Contexts, created on first use: about 1 MiB to compress, and 160 KiB plus a window to decompress.
+/// The library's contexts, created on first use. The compression context takes about 1 MiB, and the decompression
+/// context takes 160 KiB plus a window.
 #[derive(Default)]
 pub(super) struct Zstd {
     compressor: Option<Compressor<'static>>,

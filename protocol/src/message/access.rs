@@ -66,8 +66,8 @@ pub enum AccessEdit {
     /// If the user already has a verifier for this mechanism, the edit also removes the user's verifier for the other
     /// mechanism, unless the other verifier was set in the same change.
     SetVerifier { name: String, verifier: PasswordVerifier },
-    /// Removes the verifier of one mechanism. A user that the change leaves without verifiers is deleted, along with
-    /// its ACL rules and memberships. Fails with `UnknownUser`.
+    /// Removes the verifier of one mechanism. If the user has no verifiers left after the change, the user is deleted,
+    /// along with its ACL rules and memberships. Fails with `UnknownUser`.
     RemoveVerifier { name: String, mechanism: Mechanism },
     /// Adds an ACL rule, unless it already exists.
     AddRule(Rule),
@@ -158,8 +158,8 @@ impl AccessEdit {
         }
     }
 
-    /// Whether a cluster without a cluster key accepts these edits, which is the case if they only change client id and
-    /// topic quotas.
+    /// Whether a cluster without a cluster key accepts these edits. True if the edits change nothing but client id
+    /// quotas and topic quotas.
     #[must_use]
     pub fn need_no_key(edits: &[Self]) -> bool {
         let names_no_user =
@@ -183,7 +183,7 @@ pub struct AccessChangeReply {
     pub brokers_behind: Vec<BrokerId>,
 }
 
-/// Request for a page of users, memberships or ACL rules, or for the explanation of an access decision.
+/// Request for a page of users, memberships or ACL rules. It can also ask the broker to explain an access decision.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccessDescribe {
     /// The requested list or decision.
@@ -204,7 +204,7 @@ pub enum AccessSubject {
     Memberships,
     /// All ACL rules, sorted.
     Rules,
-    /// The access decision for a question, with its reason.
+    /// The access decision for a question, together with the reason for the decision.
     Decision(AccessQuestion),
     /// The quotas of users, sorted by principal and then by kind.
     UserQuotas,
@@ -268,7 +268,7 @@ pub struct PasswordInfo {
     pub iterations: u32,
     /// PBKDF2 salt.
     pub salt: Vec<u8>,
-    /// If the previous password is still accepted, the time at which it expires, in ms since the Unix epoch.
+    /// If the previous password is still accepted, this is the time at which it expires, in ms since the Unix epoch.
     pub previous_until_ms: Option<i64>,
 }
 

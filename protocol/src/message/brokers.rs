@@ -1,5 +1,5 @@
-//! The brokers of a cluster and their replicas. They are part of every topic description, so that a client that has
-//! reached one broker can reach all.
+//! The brokers of a cluster, and their replicas. Every topic description includes this information, so that a client
+//! that has reached one broker can reach all the others.
 
 use std::net::SocketAddr;
 

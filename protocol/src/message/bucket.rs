@@ -10,7 +10,7 @@ use crate::malformed::MalformedError;
 /// Maximum length of a bucket URL in bytes.
 pub const BUCKET_URL_BYTES_MAX: usize = 512;
 
-/// Checks that a URL names a known kind of bucket, and cannot contain credentials.
+/// Checks that a URL names a known kind of bucket, and that no part of the URL could be credentials.
 ///
 /// # Errors
 /// A message for the user, which never includes the URL.
@@ -50,7 +50,7 @@ pub enum BucketState {
     Attaching,
     /// The cluster uploads, evicts and takes restore points.
     Owner,
-    /// The cluster only reads records that were previously evicted from its disks.
+    /// The cluster uses the bucket only to read records that were previously evicted from the disks.
     ReadOnly,
 }
 
@@ -103,7 +103,7 @@ pub enum BucketAction {
     /// Takes a restore point.
     #[default]
     Checkpoint,
-    /// Reads all objects that readers and restore points need.
+    /// Reads every object that is needed by readers or by restore points.
     Verify,
     /// Keeps all restore points and objects, until `Release`.
     Hold,
@@ -111,7 +111,7 @@ pub enum BucketAction {
     Release,
     /// Attaches a bucket. If it is already the current bucket, this only changes the settings.
     Attach,
-    /// Stops all writes to the bucket. Records that were evicted from the disks are still read from it.
+    /// Stops all writes to the bucket. Records that were evicted from the disks are still read from the bucket.
     Detach,
     /// Continues without the records that the last inspection found to be lost.
     AcceptLoss,
@@ -155,18 +155,18 @@ tables! {
     BucketActivity, BucketActivityArgs {
         /// Estimated bytes that have not been uploaded yet.
         backlog_bytes: u64,
-        /// Size of the remote log: the uploaded records of topics with the `delete` policy.
+        /// Size of the remote log: the uploaded records of topics that use the `delete` policy.
         history_bytes: u64,
-        /// Size of the backup: the uploaded records of all other partitions, which also stay on the disks.
+        /// Size of the backup: the uploaded records of all other partitions. These records also stay on the disks.
         backup_bytes: u64,
-        /// Partitions that have records only in the bucket.
+        /// Number of partitions in which some records exist only in the bucket.
         evicted_partitions: u32,
         /// Number of lanes that are missing from the backlog, size and eviction figures, because no leader has reported
         /// them.
         lanes_unknown: u32,
         /// Time until the first disk fills up at its current growth rate. `None` if no disk's usage is growing.
         seconds_until_full: Option<u64>,
-        /// Requests that store an object. This counter and the following ones count from each broker's startup.
+        /// Requests that store an object. This counter and the following ones start at each broker's startup.
         puts: u64,
         /// Requests that read an object, or a part of it.
         gets: u64,
@@ -190,7 +190,7 @@ tables! {
         inspection_failure: String,
         /// Finished steps of the running inspection.
         inspection_done: u64,
-        /// Total steps of the running inspection, as far as known. 0 if no inspection is running.
+        /// Total steps of the running inspection, as far as the total is known. 0 if no inspection is running.
         inspection_total: u64,
     };
 
@@ -209,7 +209,7 @@ tables! {
         reason: String,
         /// Number of the cluster's claim on the bucket.
         generation: u64,
-        /// How long records stay on the disks, unless their topic overrides it.
+        /// How long records stay on the disks, unless their topic overrides this setting.
         local_retention_ms: u64,
         /// Time between two restore points.
         point_interval_ms: u64,

@@ -15,7 +15,7 @@ const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 ///
 /// In a request to create a topic, this value stands for the brokers' `log.retention_ms`, which an operator can change.
 /// To get 30 days regardless of that setting, a request must also contain the `retention.ms` config. The client adds
-/// this config when its caller passes explicit settings with this retention.
+/// this config when the caller explicitly asks for a retention of 30 days.
 pub const RETENTION_MS_DEFAULT: u64 = 30 * DAY_MS;
 
 /// Which records a topic removes, as Kafka's `cleanup.policy`.
@@ -30,7 +30,7 @@ pub enum CleanupPolicy {
     /// Records are both compacted and subject to retention, which removes even the latest record of a key.
     CompactDelete = 2,
     /// A record is removed when every work queue of the topic has finished it. A topic without queues keeps its
-    /// records. If the topic has a retention limit, that also removes unfinished jobs.
+    /// records. If the topic has a retention limit, retention removes even unfinished jobs.
     Queue = 3,
 }
 
@@ -74,7 +74,7 @@ impl FromStr for CleanupPolicy {
     }
 }
 
-/// Cleanup settings of a topic. The times are below 2^63 ms, and apply only while the policy compacts.
+/// Cleanup settings of a topic. The times are below 2^63 ms, and apply only while the policy includes compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Cleanup {
     /// Which records the topic removes. Default: [`CleanupPolicy::Delete`].
@@ -82,10 +82,10 @@ pub struct Cleanup {
     /// Minimum age at which a record may be compacted. A consumer that lags by less than this sees every record.
     /// Default 0.
     pub lag_ms_min: u64,
-    /// Age at which a record is due for compaction, at least 1 and `lag_ms_min`. With `None`, the default, the broker
-    /// compacts once enough new data has accumulated.
+    /// Age at which a record is due for compaction. Must be at least 1, and at least `lag_ms_min`. With `None`, the
+    /// default, the broker compacts once enough new data has accumulated.
     pub lag_ms_max: Option<u64>,
-    /// Minimum time for which a tombstone, a record with a null value, stays readable. Default one day.
+    /// Minimum time for which a tombstone (a record with a null value) stays readable. Default one day.
     pub tombstone_ms: u64,
 }
 

@@ -16,7 +16,7 @@ pub const CLIENT_CONNECTIONS_MAX: usize = 500;
 /// Maximum number of accounts in one reply.
 pub const CLIENT_ACCOUNTS_MAX: usize = 100;
 
-/// Number of bytes that a broker keeps of a client's name and of its software name. The same limit applies to a filter.
+/// A broker truncates a client's name and software name to this many bytes. The same limit applies to a filter.
 pub const CLIENT_LABEL_BYTES_MAX: usize = 128;
 
 tables! {
@@ -50,8 +50,8 @@ tables! {
         bytes_out: u64,
     };
 
-    /// One account's resource usage on a broker. An account is a user or, without a login, an application at an
-    /// address.
+    /// One account's resource usage on a broker. An account is normally a user. For a client without a login, it is an
+    /// application at an address.
     AccountUse, AccountUseArgs {
         /// Name of the account, such as `User:shop` or `billing-*@10.0.0.7`.
         account: String,
@@ -76,13 +76,13 @@ tables! {
         transaction_bytes: u64,
     };
 
-    /// The client connections of all shards of one broker.
+    /// One broker's client connections, across all its shards.
     ClientListReply, ClientListReplyArgs {
         /// Number of connections that match the filter, including those omitted from the list.
         total: u32,
         /// The connections, sorted by traffic in descending order.
         connections: Vec<ClientConnection>,
-        /// The largest accounts that match the filter, or have a listed connection.
+        /// The largest of the accounts that either match the filter or own a listed connection.
         accounts: Option<Vec<AccountUse>>,
     } where it {
         it.accounts.as_ref().map_or(0, Vec::len) <= CLIENT_ACCOUNTS_MAX => "client list: too many accounts",

@@ -48,11 +48,11 @@ tables! {
         has_failed: bool,
     };
 
-    /// Load of a lane on its leader, per second, averaged over about 30 s.
+    /// A lane's load on its leader. The values are per second, averaged over about 30 s.
     #[derive(Copy)]
     LaneLoad, LaneLoadArgs {
-        /// Total load in bytes per second: bytes appended times the number of followers, bytes served, and a fixed amount
-        /// per request.
+        /// Total load in bytes per second. It is the sum of three parts: the bytes appended times the number of
+        /// followers, the bytes served, and a fixed amount per request.
         load: u64,
         /// Bytes of appended batches.
         bytes_in: u64,
@@ -60,7 +60,7 @@ tables! {
         records_in: u64,
         /// Bytes served to consumers.
         bytes_out: u64,
-        /// Appended batches, plus fetch replies with data of the lane's partitions.
+        /// Appended batches, plus fetch replies that contain data from the lane's partitions.
         requests: u64,
     };
 }
@@ -87,7 +87,7 @@ pub struct BrokerStatus {
     /// Whether the broker is draining, meaning that it should not lead any lanes.
     pub is_draining: bool,
     /// Where Kafka clients reach the broker, such as `host:9092`, or `host:19092-19095` with a port for each shard.
-    /// Empty if it does not serve Kafka clients.
+    /// Empty if the broker does not serve Kafka clients.
     pub kafka: String,
     /// The broker's data directories, ordered by number. At most [`DISKS_MAX`].
     pub disks: Vec<DiskStatus>,
@@ -112,7 +112,7 @@ pub struct ReplicaFiles {
     pub disk: u16,
     /// Bytes written to the replica's files, measured a few seconds ago. `None` if unknown.
     pub bytes: Option<u64>,
-    /// The data directory of the same broker to which the files are being copied.
+    /// The data directory to which the files are being copied. It belongs to the same broker.
     pub moving_to_disk: Option<u16>,
     /// Bytes copied to the other data directory so far.
     pub moved_bytes: u64,
@@ -149,13 +149,13 @@ pub struct LaneStatus {
     pub moving_to: Option<BrokerId>,
     /// The replicas, the preferred leader first. 1 to [`LANE_REPLICAS_MAX`].
     pub replicas: Vec<ReplicaStatus>,
-    /// During a reassignment, the previous replica set, for as long as the lane needs a quorum in both the old and the
-    /// new set. Otherwise empty.
+    /// The previous replica set during a reassignment. It is listed for as long as the lane needs a quorum in both the
+    /// old and the new set, and is empty otherwise.
     pub before: Vec<BrokerId>,
     /// Load as reported by the leader, or `None` if unknown. Right after a leader change, this is the previous leader's
     /// load.
     pub load: Option<LaneLoad>,
-    /// The new replicas of a running reassignment, while they copy the lane. They do not count toward any quorum yet.
+    /// The new replicas that are still copying the lane during a reassignment. They do not count toward any quorum yet.
     pub adding: Vec<ReplicaStatus>,
     /// Whether the replicas are erasing the data of deleted topics from their files.
     pub is_erasing: bool,
@@ -208,12 +208,12 @@ pub struct ClusterStatusReply {
     /// Learners of the metadata group: they receive the metadata but have no vote. Ordered by id. At most
     /// [`BROKERS_MAX`].
     pub learners: Vec<BrokerId>,
-    /// Whether more lanes follow. Request them with [`ClusterStatus::lanes_after`], which the bundled client does
+    /// Whether more lanes follow. Request them with [`ClusterStatus::lanes_after`]. The bundled client does so
     /// automatically.
     pub has_more_lanes: bool,
     /// Target replication factor for each lane, if there are enough brokers.
     pub replicas_wanted: u8,
-    /// Rate at which a replica is copied to another broker or disk. The lane's new records are sent in addition to this
+    /// Rate at which a replica is copied to another broker or disk. The lane's new records do not count against this
     /// rate.
     pub copy_bytes_per_second: u64,
     /// The cluster version, which decides the formats that the brokers write. Raised by

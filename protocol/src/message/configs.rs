@@ -13,7 +13,7 @@ pub const TOPIC_CONFIGS_MAX: usize = 64;
 /// many replicas, although the topic still has all the replicas of its lanes.
 pub const KAFKA_FACTOR_CONFIG: &str = "kafka.replication.factor";
 
-/// The topic config that makes brokers refuse to delete the topic while it is `true`. It cannot be changed through the
+/// While this topic config is `true`, brokers refuse to delete the topic. The config cannot be changed through the
 /// Kafka port.
 pub const PROTECTED_CONFIG: &str = "deletion.protected";
 
@@ -217,7 +217,7 @@ fn to_wire<'a, 'b>(
 }
 
 impl TopicConfig {
-    /// The config that creates a topic in a pool of reserved cores. Setting it requires AlterConfigs on the cluster.
+    /// The config that places a new topic in a pool of reserved cores. Setting it requires AlterConfigs on the cluster.
     #[must_use]
     pub fn pool(name: &str) -> Self {
         Self { name: crate::pool::POOL_CONFIG.into(), value: name.into() }

@@ -14,7 +14,7 @@ use crate::malformed::MalformedError;
 /// Maximum number of partitions in one `Fetch` or `Offsets` request.
 pub const FETCH_PARTITIONS_MAX: usize = 1024;
 
-/// Request for stored batches. The broker clamps all limits to its own.
+/// Request for stored batches. The broker clamps the request's limits to its own limits.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Fetch {
     /// Longest time that the broker waits for `bytes_min`.
@@ -25,10 +25,11 @@ pub struct Fetch {
     pub bytes_max: u32,
     /// The requested partitions: 1 to [`FETCH_PARTITIONS_MAX`].
     pub partitions: Vec<FetchPartition>,
-    /// Whether followers may respond too, with the records that they know to be committed. Without this flag, followers
-    /// respond with [`NotLeader`](crate::ErrorCode::NotLeader), as do followers that do not know the flag.
+    /// Whether followers may respond too. A follower returns the records that it knows to be committed. Without this
+    /// flag, followers respond with [`NotLeader`](crate::ErrorCode::NotLeader), as do followers that do not know the
+    /// flag.
     pub any_replica: bool,
-    /// Whether reads end at the last stable offset, and the reply lists the aborted transactions among its batches.
+    /// If set, reads end at the last stable offset, and the reply lists the aborted transactions among its batches.
     pub read_committed: bool,
 }
 
@@ -121,7 +122,8 @@ pub struct FetchedPartition {
     pub corrupt: Option<Range<Offset>>,
 }
 
-/// The offsets of an aborted transaction in one partition. Batches of other producers may be interleaved with it.
+/// The offsets of an aborted transaction in one partition. Batches of other producers may be interleaved with the
+/// transaction's batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AbortedRange {
     /// The transaction's producer.
@@ -133,7 +135,7 @@ pub struct AbortedRange {
 }
 
 impl AbortedRange {
-    /// Whether the transactional batch of this producer at this offset is aborted.
+    /// Whether this producer's transactional batch at this offset is aborted.
     #[must_use]
     pub fn contains(&self, producer: ProducerId, offset: Offset) -> bool {
         self.producer == producer && (self.first..=self.last).contains(&offset)
@@ -210,7 +212,7 @@ impl FetchReply {
 }
 
 /// Applies the last stable offsets in `list` to a decoded reply. Each item of `ends` holds a partition's log start
-/// offset and the field to overwrite, which initially equals the high watermark.
+/// offset, together with the field to overwrite. That field initially equals the high watermark.
 fn read_stable_ends<'a>(
     list: Option<Vector<'_, u64>>,
     ends: impl ExactSizeIterator<Item = (Offset, &'a mut Offset)>,
@@ -334,16 +336,17 @@ impl OffsetsQuery {
 pub enum OffsetSearch {
     /// The first record that the leader appended at this time or later.
     AppendTime(i64),
-    /// The first record with this timestamp or a later one. Producers choose timestamps, in any order.
+    /// The first record with this timestamp or a later one. Producers choose the timestamps, so timestamps may appear
+    /// in any order.
     Timestamp(i64),
     /// The first of the records with the highest timestamp.
     HighestTimestamp,
     /// The end of the leader's log, including uncommitted records. No replica has served a record at this offset yet.
     LogEnd,
     /// Measures the lag of a consumer at `search_start`. The resulting offset is the high watermark minus the number of
-    /// records that the consumer has yet to receive, so it is not a position to read from. The resulting age is that of
-    /// the first of these records. Only the start of a long backlog is inspected, so markers and aborted records
-    /// further on may be counted as lag.
+    /// records that the consumer has yet to receive, so it is not a position to read from. The resulting age refers to
+    /// the first record that the consumer has yet to receive. Only the start of a long backlog is inspected, so markers
+    /// and aborted records further on may be counted as lag.
     Backlog,
     /// The first offset that is read from the disks. Older records are only in the bucket.
     LocalStart,

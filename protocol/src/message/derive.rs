@@ -1,12 +1,13 @@
-//! The macros that turn the table in `kinds.rs` into types. They generate only matches, with one short arm for each row.
+//! The macros that turn the table in `kinds.rs` into types. They generate only `match` expressions, with one short arm
+//! for each row.
 
 /// Marks a read-only request.
 pub(super) const READS: bool = true;
 /// Marks a request that may change state.
 pub(super) const CHANGES: bool = false;
 
-/// Defines an enum of messages. Rows marked `READS` or `CHANGES` are requests, whose enum also gets an `is_read_only`
-/// method.
+/// Defines an enum of messages. Rows marked `READS` or `CHANGES` are requests. An enum of requests also gets an
+/// `is_read_only` method.
 macro_rules! any_of {
     ($(#[$doc:meta])* $enum:ident { $( $variant:ident($name:ident); )* }) => {
         $(#[$doc])*

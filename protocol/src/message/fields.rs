@@ -136,7 +136,7 @@ field!(
     |own, builder| own.as_ref()?.write(builder)
 );
 
-/// Defines structs that mirror the tables of the same names. The rules after `where` are checked during decoding.
+/// Defines structs that mirror the tables of the same names. The rules that follow `where` are checked during decoding.
 /// `= value` sets a field's value in `Default`, and has no meaning on the wire. `as present` writes a string even if it
 /// is empty, as the oldest messages do. Readers treat an empty string and an absent one alike.
 macro_rules! tables {
@@ -187,15 +187,16 @@ macro_rules! tables {
     )* };
 }
 
-/// Turns structs that mirror a table into messages. The number after a name is the limit on that message's nested
-/// tables.
+/// Turns table-mirroring structs into messages. The number after a name limits how many nested tables that message may
+/// contain.
 macro_rules! messages {
     ($( $name:ident $(: $tables:expr)?, )*) => { $(
         impl $name {
             /// Reads a control part.
             pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
                 // Give the verifier a higher limit than usual. The verifier counts a shared vtable once for each table
-                // that uses it, and an offset of 0 is encoded as an 8-byte table, which is smaller than its vtable.
+                // that uses it. An offset of 0 is encoded as an 8-byte table, which is smaller than its vtable, so the
+                // count can far exceed the message's size.
                 Self::from_table(read_root_within::<wire::$name>(control, TABLES_MAX $(+ $tables)?, 4)?)
             }
         }

@@ -28,15 +28,15 @@ pub const GROUP_NAME_BYTES_MAX: usize = 249;
 pub const GROUP_MEMBERS_MAX: usize = 1_000;
 /// Maximum number of offsets in one request, and of groups or partitions in one page of a reply.
 pub const GROUP_PAGE_MAX: usize = 1_024;
-/// Maximum number of partitions that one member can own, which equals the cluster-wide limit.
+/// Maximum number of partitions that one member can own. This equals the cluster-wide limit.
 pub const MEMBER_PARTITIONS_MAX: usize = 200_000;
 /// Assignment size, in partitions, that every client accepts.
 pub const SMALL_ASSIGNMENT_PARTITIONS_MAX: usize = 12_000;
-/// Upper bound on the size of a partition in an assignment, excluding its topic name.
+/// Upper bound on the bytes that one partition takes up in an assignment, excluding the topic name.
 pub const ASSIGNED_PARTITION_BYTES: usize = 128;
 /// Maximum length of the metadata text stored with a committed offset.
 pub const OFFSET_TEXT_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of [`Subscription::topics`], which equals the cluster-wide limit.
+/// Maximum number of [`Subscription::topics`]. This equals the cluster-wide limit.
 pub const SUBSCRIPTION_TOPICS_MAX: usize = 20_000;
 /// Maximum length of [`Subscription::pattern`].
 pub const PATTERN_BYTES_MAX: usize = 16 << 10;
@@ -68,7 +68,8 @@ pub enum Assigner {
     Broker,
     /// A member computes the assignment, using data that is opaque to the coordinator. Reserved: brokers refuse it.
     Member,
-    /// Every member reads all partitions, through a queue. Only for Kafka's share groups: brokers refuse it in a native join.
+    /// Every member reads all partitions, through a queue. Only Kafka's share groups use this assigner, and brokers
+    /// refuse it in a native join.
     Shared,
 }
 
@@ -83,7 +84,7 @@ pub enum GroupState {
     /// The group has no members.
     #[default]
     Empty,
-    /// Every member owns exactly its target.
+    /// Every member owns exactly its target assignment.
     Stable,
     /// Partitions are moving between members.
     Rebalancing,
@@ -180,15 +181,16 @@ tables! {
         /// joining.
         session_timeout_ms: u32,
         /// After the member's connection closes, the time within which the member must send another heartbeat. 0
-        /// selects the broker's default, or the session timeout for a static member. Only read when joining.
+        /// selects the broker's default, except for a static member, where 0 selects the session timeout. Only read
+        /// when joining.
         reconnect_grace_ms: u32,
         /// The member's previous id, if it is rejoining. A rejoin does not replace another member that has the same
         /// instance id.
         previous_member: String,
         /// The record that the application is working on. Sent only with [`Self::STALLED`].
         stalled_at: Option<CommittedOffset>,
-        /// The largest assignment that the client accepts, if it accepts more than [`SMALL_ASSIGNMENT_PARTITIONS_MAX`]
-        /// partitions.
+        /// The largest assignment that the client accepts. Applies only if the client accepts more than
+        /// [`SMALL_ASSIGNMENT_PARTITIONS_MAX`] partitions.
         assignment_bytes_max: u32,
     } where it {
         is_name(&it.group) => "a group name has 1 to 249 bytes",
@@ -216,12 +218,12 @@ tables! {
         assignment: Option<Vec<GroupPartition>>,
         /// How long the member keeps its partitions after sending the request, even if its connection closes.
         lease_ms: u32,
-        /// When the group was created, in ms since the Unix epoch. A member treats records with this append time or a
-        /// later one as appended after the group's creation.
+        /// When the group was created, in ms since the Unix epoch. If a record's append time is equal to or later than
+        /// this, a member treats the record as newer than the group.
         began_ms: i64,
         /// Partitions with this id or a higher one were created after the group.
         first_new_partition: PartitionId,
-        /// Listed topics of the subscription that the coordinator does not know, at most [`MISSING_TOPICS_MAX`].
+        /// Topics that the subscription lists but the coordinator does not know. At most [`MISSING_TOPICS_MAX`].
         missing_topics: Vec<String>,
     };
 
@@ -257,7 +259,7 @@ tables! {
         group: String,
     };
 
-    /// Request to delete a dead group, or a group's offsets for a topic that its members do not read.
+    /// Request to delete a dead group, or to delete a group's offsets for a topic that no member reads.
     GroupPrune, GroupPruneArgs {
         /// Name of the group.
         group: String,
@@ -286,7 +288,7 @@ tables! {
         epoch: i32,
     };
 
-    /// Request for the partitions that have a subscriber, an owner or a committed offset in a group.
+    /// Request for a group's partitions: those that have a subscriber, an owner or a committed offset.
     GroupOffsets, GroupOffsetsArgs {
         /// Name of the group.
         group: String,
@@ -336,13 +338,15 @@ tables! {
         client_host: String,
     };
 
-    /// An offset that a group cannot get past, because the owners of its partition keep getting removed.
+    /// An offset that a group cannot get past, because each member that owns the partition ends up being removed from
+    /// the group.
     GroupStandstill, GroupStandstillArgs {
         /// Name of the topic.
         topic: String,
         /// Number of the partition in its topic.
         index: u32,
-        /// Offset of the record or batch in progress if the member reported it, otherwise the committed offset.
+        /// Offset of the record or batch that was being processed, if the member reported that offset. Otherwise, the
+        /// committed offset.
         offset: Offset,
         /// Number of members that were removed at this offset.
         removals: u32,
@@ -434,7 +438,7 @@ messages! {
 }
 
 impl Subscription {
-    /// Length of the pattern and of all names, plus 2 for each name.
+    /// Total length of the pattern and all names, plus 2 bytes for each name.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.pattern.len() + self.topics.iter().map(|name| name.len() + 2).sum::<usize>()

@@ -27,7 +27,7 @@ pub enum HealingState {
     Sharing,
     /// An operator's command is replacing the lost replicas.
     LeftToOperator,
-    /// Many brokers have vanished at once. The cause is more likely the network or the power than their disks.
+    /// Many brokers have vanished at once. A network or power outage is a more likely cause than disk failures.
     TooManyAbsent,
     /// No broker can take a lost replica.
     NoBroker,

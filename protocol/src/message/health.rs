@@ -83,7 +83,7 @@ tables! {
         is_reachable: bool,
     };
 
-    /// A topic's traffic in one lane of the responding broker, per second, averaged over about 5 s.
+    /// A topic's traffic in one lane on the responding broker. The values are per second, averaged over about 5 s.
     TopicLoad, TopicLoadArgs {
         /// Name of the topic.
         topic: String,
@@ -91,9 +91,9 @@ tables! {
         lane: LaneId,
         /// The shard that runs the lane on this broker.
         shard: ShardId,
-        /// Records appended as leader.
+        /// Records that the broker appended as leader.
         records_in: u64,
-        /// Bytes of batches appended as leader.
+        /// Total size of the batches that the broker appended as leader.
         bytes_in: u64,
         /// Bytes served to consumers.
         bytes_out: u64,
@@ -107,8 +107,8 @@ tables! {
         findings: Vec<Finding>,
         /// All other brokers of the cluster, at most [`BROKERS_MAX`].
         peers: Vec<Peer>,
-        /// A sentence about hot partitions that share a lane, which no rebalancing can separate. Empty if there are
-        /// none. This does not count as a problem, since nothing is failing.
+        /// A sentence about hot partitions that share a lane and therefore cannot be separated by rebalancing. Empty if
+        /// there are none. This does not count as a problem, since nothing is failing.
         uneven_load: String,
         /// Tiered storage activity. `None` if the cluster has no bucket.
         bucket: Option<BucketActivity>,

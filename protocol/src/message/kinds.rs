@@ -1,8 +1,9 @@
 //! The table of all frame kinds. Each request has one row here, with its number, its reply, and whether it is
 //! read-only.
 //!
-//! A client retries a `READS` request when its connection is lost, whereas a `CHANGES` request may already have been
-//! executed. `derive.rs` generates [`FrameKind`], the enums below, and their decoders from these rows.
+//! A client retries a `READS` request when the connection is lost. It does not retry a `CHANGES` request, which may
+//! already have been executed. `derive.rs` generates [`FrameKind`], the enums below, and their decoders from these
+//! rows.
 //!
 //! Give a new kind a free number close to those of related kinds. Numbers 128 and above are for frames between brokers.
 
@@ -135,7 +136,7 @@ frame_kinds! {
         PeerMetadata = 130;
         /// A lane replication message.
         PeerLane = 131;
-        /// A replica's report to the controller about its log, for an election.
+        /// A report that a replica sends to the controller for an election. It describes the replica's log.
         PeerFence = 132;
         /// Request to change the metadata, sent to the controller.
         PeerChange = 133;
@@ -152,7 +153,7 @@ frame_kinds! {
         PeerRelay = 138;
         /// A message between a transaction coordinator and a lane.
         PeerTransaction = 139;
-        /// A request for one step in taking the cut for a restore point, or a lane's reply to such a request.
+        /// Asks a lane to perform one step toward the cut for a restore point. Also used for the lane's reply.
         PeerCut = 140;
     }
 }

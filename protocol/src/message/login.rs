@@ -1,5 +1,5 @@
-//! Login messages that follow the [`Hello`](super::Hello). They carry the bytes of a [SASL mechanism](crate::sasl),
-//! which their `Debug` output omits.
+//! Login messages that follow the [`Hello`](super::Hello). They carry the bytes of a [SASL mechanism](crate::sasl).
+//! Their `Debug` output omits those bytes.
 
 use std::fmt;
 

@@ -1,12 +1,12 @@
-//! Control parts outside the hot path: flatbuffers tables behind plain structs.
+//! Control parts outside the hot path. Each is a plain struct that is encoded as a flatbuffers table.
 //!
 //! Each message has two functions. `encode(correlation, &mut Vec<u8>)` appends a whole frame, except the payload of a
-//! [`FetchReply`]. `decode(control)` takes the control part of a frame of its kind. A shard keeps an [`Encoder`] to
-//! encode without allocating. `kinds.rs` has the table of all requests.
+//! [`FetchReply`]. `decode(control)` parses the control part of a frame of the matching kind. A shard keeps an
+//! [`Encoder`] to encode without allocating. `kinds.rs` has the table of all requests.
 //!
-//! The cost of decoding is bounded by a small multiple of the control's length. The verifier limits the depth, the
+//! The cost of decoding is bounded by a small multiple of the control part's length. The verifier limits the depth, the
 //! number of tables and the apparent size. After that, string lengths, vector lengths and enum values are checked. The
-//! control may start at any address: the verifier looks only at positions inside the buffer, and all reads are
+//! control part may start at any address: the verifier looks only at positions inside the buffer, and all reads are
 //! unaligned.
 
 mod access;
@@ -83,7 +83,7 @@ pub const STRING_BYTES_MAX: usize = 1024;
 /// Maximum nesting of tables. The deepest message has 3 levels.
 const DEPTH_MAX: usize = 8;
 
-/// Maximum number of tables in a message without a list of tables.
+/// Maximum number of tables in a message that contains no list of tables.
 const TABLES_MAX: usize = 64;
 
 /// Whether this topic stores coordinator state. Only brokers write to it, and Kafka clients do not see it.
@@ -173,7 +173,7 @@ pub struct Encoder {
 }
 
 impl Encoder {
-    /// Creates an encoder with empty buffers, which grow to the largest message.
+    /// Creates an encoder with empty buffers, which grow to fit the largest message.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -251,8 +251,8 @@ where
     read_root_within::<T>(control, tables_max, 2)
 }
 
-/// Reads the root table, and lets the verifier visit at most `visits_max` times as many bytes as the control part has,
-/// plus 256.
+/// Reads the root table. The verifier may visit at most `visits_max` times the control part's length in bytes, plus 256
+/// bytes.
 fn read_root_within<'a, T>(
     control: &'a [u8],
     tables_max: usize,

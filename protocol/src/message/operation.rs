@@ -7,7 +7,7 @@ use crate::generated::cluster as wire;
 use crate::ids::{BrokerId, LaneId};
 use crate::malformed::MalformedError;
 
-/// A planned change to the cluster. None of them loses acknowledged records, at any durability level.
+/// A planned change to the cluster. No operation loses acknowledged records, at any durability level.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Operation {
     /// Transfers the leadership of a lane. The new leader also becomes its preferred leader.
@@ -41,8 +41,8 @@ pub enum Operation {
         /// The broker.
         broker: BrokerId,
     },
-    /// Creates the missing lanes up to this number. They have as many replicas as the existing lanes, and receive new
-    /// partitions.
+    /// Creates the missing lanes up to this number. The new lanes have as many replicas as the existing ones, and new
+    /// partitions are placed in them.
     AddLanes {
         /// The broker that leads the new lanes.
         broker: BrokerId,
@@ -55,7 +55,7 @@ pub enum Operation {
         count: u8,
     },
     /// Moves a replica to another data directory on the same broker. The replica keeps serving until nearly all of its
-    /// data is copied. If its directory is lost, the replica is rebuilt from the other replicas.
+    /// data is copied. If the replica's current directory is lost, the replica is rebuilt from the other replicas.
     MoveReplica {
         /// The lane.
         lane: LaneId,
@@ -78,7 +78,7 @@ pub enum Operation {
     /// Raises the cluster version. Broker releases that do not support the new version can no longer run in this
     /// cluster.
     Upgrade {
-        /// The new version. A version that the cluster has already reached has no effect.
+        /// The new version. If the cluster has already reached this version, the operation has no effect.
         version: u16,
     },
     /// Pauses or resumes self-healing. Copies in progress continue.
@@ -194,7 +194,7 @@ pub enum FailedPrecondition {
     /// The broker is draining.
     #[error("broker {broker} is draining and must not lead")]
     Draining { broker: BrokerId },
-    /// The lane has no leader now, or the leader has not reported the progress of its followers yet.
+    /// The lane currently has no leader, or the leader has not yet reported its followers' progress.
     #[error("lane {lane} has no leader that serves clients")]
     NoLeader { lane: LaneId },
     /// A leadership transfer or reassignment of the lane is already running.
@@ -225,13 +225,13 @@ pub enum FailedPrecondition {
         "lane {lane} would stop until the new replicas are caught up: replace one replica at a time"
     )]
     TooFewReplicasRemain { lane: LaneId },
-    /// The broker still has a replica of the lane, counts toward its quorum, or is about to receive a replica.
+    /// The broker still has a replica of the lane, counts toward the lane's quorum, or is about to receive a replica.
     #[error("broker {broker} has a replica of lane {lane}: move it to another broker first")]
     HasReplicas { lane: LaneId, broker: BrokerId },
     /// No other broker is reachable.
     #[error("no broker except {broker} is reachable")]
     NoOtherBroker { broker: BrokerId },
-    /// Fewer than a majority of the metadata group's voters would be reachable without the broker.
+    /// Without this broker, fewer than a majority of the metadata group's voters would be reachable.
     #[error("without broker {broker}, the metadata would have no majority of reachable voters")]
     NoQuorumWithout { broker: BrokerId },
     /// A lane with this number already exists.
@@ -282,7 +282,7 @@ pub enum FailedPrecondition {
          status`, and trim the affected topics or put the files back"
     )]
     OnlyCopyDamaged { lane: LaneId, broker: BrokerId },
-    /// A replica that would remain in a smaller replica set has unreadable entries.
+    /// The replica set would shrink, and one of the remaining replicas has unreadable entries.
     #[error(
         "the replica of lane {lane} on broker {broker} is damaged, and needs the others: wait \
          until `corelog cluster status` shows it repaired"
@@ -294,7 +294,7 @@ pub enum FailedPrecondition {
          `data` from its `pools` and restart it"
     )]
     DiskReserved { lane: LaneId, broker: BrokerId },
-    /// This broker's binary only supports up to this cluster version.
+    /// This is the highest cluster version that the broker's binary supports.
     #[error(
         "broker {broker} supports only cluster version {version}: install the new release there, and restart it"
     )]

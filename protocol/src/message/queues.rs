@@ -21,12 +21,12 @@ use crate::malformed::MalformedError;
 pub const QUEUE_RECORDS_MAX: u32 = 1_000;
 /// Estimated heap size of a record, excluding its key, value and headers.
 const RECORD_HEAP_BYTES: usize = 224;
-/// Maximum number of headers in one reply. This number follows from the limit of 16 MiB on the total
-/// [`QueueRecord::heap_bytes`] of the reply's records.
+/// Maximum number of headers in one reply. The number is derived from a size limit: the [`QueueRecord::heap_bytes`] of
+/// a reply's records may total at most 16 MiB.
 const REPLY_HEADERS_MAX: usize = (16 << 20) / size_of::<QueueHeader>();
 /// Maximum number of queues on one topic.
 pub const QUEUES_PER_TOPIC_MAX: usize = 64;
-/// Placeholder for a dead-letter topic that the client may not describe. No topic can have this name.
+/// Placeholder for a dead-letter topic that the client is not allowed to describe. No topic can have this name.
 pub const HIDDEN_TOPIC: &str = "(hidden)";
 /// Maximum length of a rejection reason.
 pub const REASON_BYTES_MAX: usize = 200;
@@ -34,7 +34,8 @@ pub const REASON_BYTES_MAX: usize = 200;
 pub const LEASE_MS_MAX: u32 = 12 * 3_600_000;
 /// Minimum length of a lease. A shorter one could expire before its first renewal arrives.
 pub const LEASE_MS_MIN: u32 = 100;
-/// How long a worker keeps its leases after its connection closes, which gives it time to reconnect.
+/// How long a worker keeps its leases after its connection closes. This grace period gives the worker time to
+/// reconnect.
 pub const WORKER_GRACE_MS: u32 = 5_000;
 
 /// Names of the record headers that queues read and write. Numbers are decimal text.
@@ -47,11 +48,11 @@ pub mod queue_headers {
     pub const NOT_BEFORE_MS: &str = "corelog-not-before-ms";
     /// Only the queue with this name delivers the record.
     pub const ONLY_QUEUE: &str = "corelog-only-queue";
-    /// Set in a dead letter to the `topic/queue/partition/offset` of the original record.
+    /// In a dead letter, holds the `topic/queue/partition/offset` of the original record.
     pub const ORIGIN: &str = "corelog-origin";
-    /// Set in a dead letter to the reason why the queue gave up on the record.
+    /// In a dead letter, holds the reason why the queue gave up on the record.
     pub const REASON: &str = "corelog-reason";
-    /// Set in a dead letter to the number of times that the record was delivered.
+    /// In a dead letter, holds the number of times that the record was delivered.
     pub const DELIVERIES: &str = "corelog-deliveries";
     /// Set in a dead letter that omits the original's key, value and headers because they did not fit.
     pub const TRUNCATED: &str = "corelog-truncated";
@@ -93,7 +94,7 @@ impl AckAction {
     }
 }
 
-/// Why the lease that an acknowledgment refers to has ended.
+/// Why a lease had already ended when an acknowledgment for it arrived.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum LeaseEnd {
     /// The lease does not belong to this queue, or ended too long ago.
@@ -180,7 +181,7 @@ tables! {
         deliveries_max: u32 = 5,
         /// Maximum number of records per partition that may be leased at a time. Default 2,000.
         leases_max: u32 = 2_000,
-        /// Delay after a record's first release. It doubles with each delivery. Default 1 s.
+        /// Delay after a record's first release. The delay doubles with each delivery. Default 1 s.
         backoff_ms: u32 = 1_000,
         /// Upper bound on the redelivery delay. Default 1 minute.
         backoff_ms_max: u32 = 60_000,
@@ -193,7 +194,8 @@ tables! {
         /// Brokers create it if necessary, but add partitions to it only if its name ends in `.dead`. In a reply, this
         /// field may be [`HIDDEN_TOPIC`].
         dead_letter_topic: String,
-        /// Memory for a partition's upcoming records, if the shard can spare it. Default 32 MiB.
+        /// Memory for a partition's upcoming records. The queue gets this much only if the shard can spare it. Default
+        /// 32 MiB.
         window_bytes: u32 = 32 << 20,
     } where it {
         (1..=LEASE_MS_MAX).contains(&it.lease_ms) => "queue: a lease lasts from 1 ms to 12 hours",
@@ -290,8 +292,8 @@ tables! {
         oldest: Vec<QueuePending>,
         /// Records that an operator canceled or purged.
         canceled: u64,
-        /// The part of `waiting` that is not due yet. A record may drop out of this count early, by up to 2 % of its
-        /// delay.
+        /// The part of `waiting` that is not due yet. A record may drop out of this count too early. The error is at
+        /// most 2 % of the record's delay.
         delayed: u64,
         /// Upper bound on the number of `waiting` records whose due times the leader has not read yet. The leader scans
         /// the backlog for due times only while status requests keep asking for `oldest` records.
@@ -322,22 +324,22 @@ tables! {
         records_max: u32,
         /// Reserved. Clients send false, and brokers ignore it.
         pipelined: bool,
-        /// The worker's random id. The worker's leases end if its connection stays closed. With an id of 0, the new
+        /// The worker's random id. The worker's leases end if its connection stays closed. If the id is 0, the new
         /// lease is detached.
         worker: u64,
-        /// Sequence number of this fetch among the worker's fetches from this partition.
+        /// Sequence number of this fetch, counted per worker and partition.
         number: u64,
-        /// Start of the range of fetch numbers whose replies were lost. The broker ends the leases from those fetches,
+        /// First number in a range of fetches whose replies were lost. The broker ends the leases from those fetches,
         /// and does not count them as deliveries.
         lost_start: u64,
         /// Exclusive end of the range that begins at `lost_start`.
         lost_end: u64,
         /// Whether the worker holds an isolated record from any partition, and so must not get a second one.
         holds_isolated: bool,
-        /// Whether the worker is shutting down. After the acknowledgments are applied, its leases end as if it had
-        /// died.
+        /// Whether the worker is shutting down. After the acknowledgments are applied, the worker's leases end as if
+        /// the worker had died.
         leaves: bool,
-        /// Size limit for the leased records, which does not apply to the first one. 0 uses the broker's limit.
+        /// Size limit for the leased records. The first record is exempt. 0 uses the broker's limit.
         bytes_max: u32,
     } where it {
         is_queue_name(&it.queue) => "queue: invalid name",
@@ -359,7 +361,7 @@ tables! {
         is_queue_name(&it.queue) => "queue: invalid name",
     };
 
-    /// The outcome of acknowledgments, and newly leased records.
+    /// The outcome of the acknowledgments, together with the newly leased records.
     QueueFetchReply, QueueFetchReplyArgs {
         /// The records whose acknowledgment was refused because their lease had already ended. Each value is an index
         /// into the list of all offsets that the request's `acks` cover. In ascending order.
@@ -374,7 +376,7 @@ tables! {
         more: bool,
         /// Reserved. Brokers send 0.
         journal_id: u64,
-        /// Position up to which the state of the partition's queues is committed. Only for diagnostics.
+        /// Position up to which the partition's queue state is committed. Only for diagnostics.
         committed_end: u64,
         /// Reserved. Brokers send 0.
         acks_end: u64,
@@ -413,7 +415,8 @@ tables! {
         it.settings.iter().all(|settings| settings.lease_ms >= LEASE_MS_MIN) => "queue: a lease lasts at least 100 ms",
     };
 
-    /// Deletes a queue in one partition. The reply is a [`QueueDescribeReply`] with its last status, if it existed.
+    /// Deletes a queue in one partition. The reply is a [`QueueDescribeReply`] that contains the queue's last status,
+    /// if the queue existed.
     QueueDelete, QueueDeleteArgs {
         /// The partition.
         partition: PartitionId,
@@ -487,7 +490,8 @@ impl QueueAck {
 }
 
 impl QueueFetchReply {
-    /// Why the acknowledgment at this index into the request's offsets was refused. Returns `None` if it was applied.
+    /// Why an acknowledgment was refused. `position` is an index into the request's offsets. Returns `None` if the
+    /// acknowledgment was applied.
     #[must_use]
     pub fn refusal_at(&self, position: u32) -> Option<LeaseEnd> {
         let at = self.refused.binary_search(&position).ok()?;
@@ -513,8 +517,8 @@ impl QueueRecord {
         RECORD_HEAP_BYTES + len(&self.key) + len(&self.value) + headers.sum::<usize>()
     }
 
-    /// Returns the [`heap_bytes`](Self::heap_bytes) that a copy of this record would have. With many short headers, that
-    /// is far more than the record's length.
+    /// Returns the [`heap_bytes`](Self::heap_bytes) that a copy of this record would have. If the record has many short
+    /// headers, the result is far more than the record's length.
     #[must_use]
     pub fn heap_bytes_of(record: &Record<'_>) -> usize {
         let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
@@ -562,7 +566,7 @@ impl QueueRequest {
         }
     }
 
-    /// The partition whose leader handles the request. Clients set it when they know the topic's metadata.
+    /// The partition whose leader handles the request. Clients set the partition once they know the topic's metadata.
     pub fn partition_mut(&mut self) -> &mut PartitionId {
         match self {
             Self::Fetch(QueueFetch { partition, .. })

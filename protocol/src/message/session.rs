@@ -48,7 +48,8 @@ pub struct Hello {
     pub credentials: Vec<u8>,
     /// The [`HelloReply::connection`] of an unresponsive connection that this one replaces, or 0 for none.
     pub replaces: u64,
-    /// Address of the browser on whose behalf the admin port connects. The broker ignores it from any other client.
+    /// Address of the browser on whose behalf the admin port connects. The broker ignores this field if any other
+    /// client sends it.
     pub on_behalf_of: Option<IpAddr>,
 }
 
@@ -226,7 +227,7 @@ impl sealed::Table for HelloReply {
     }
 }
 
-/// The reply to a failed request, which is identified by the frame's correlation id.
+/// The reply to a failed request. The frame's correlation id identifies the request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ErrorReply {
     /// The error.

@@ -43,8 +43,8 @@ pub enum SlowOutcome {
     Acknowledged,
     /// The batch was appended, but its deadline passed, its leader stepped down, or its disk failed.
     Failed,
-    /// The batch was refused for lack of memory. The reported time runs from the first of a series of consecutive
-    /// refusals to the retry after the last one.
+    /// The batch was refused for lack of memory. The reported time covers a series of consecutive refusals. It starts
+    /// at the first refusal, and ends at the retry that follows the last refusal.
     Refused,
     /// The shard stalled under load. The reported time is the longest that a request may have waited in its socket.
     Unread,
@@ -86,7 +86,7 @@ tables! {
         it.topic.is_empty() || check_topic_name(&it.topic).is_ok() => "slow request: name of topic",
     };
 
-    /// The slowest produce requests of all shards of one broker.
+    /// One broker's slowest produce requests, across all its shards.
     SlowRequestsReply, SlowRequestsReplyArgs {
         /// False if recording is disabled in the broker's settings.
         is_recording: bool,

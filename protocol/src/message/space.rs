@@ -9,7 +9,7 @@ use crate::ids::{Offset, PartitionId, TopicId};
 use crate::malformed::MalformedError;
 
 tables! {
-    /// Request to a partition's leader to advance the log start offset. Idempotent.
+    /// Asks a partition's leader to advance the log start offset. Idempotent.
     #[derive(Copy)]
     DeleteRecords, DeleteRecordsArgs {
         /// Id of the partition.
@@ -57,7 +57,7 @@ messages! {
 /// One broker's disk usage.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SpaceReply {
-    /// Whether an operator has paused the cleaner, which rewrites segments without their dead records.
+    /// Whether an operator has paused the cleaner, which rewrites segments to remove dead records.
     pub is_cleaner_paused: bool,
     /// The data directories, indexed by their numbers, which start at 0.
     pub directories: Vec<DirectorySpace>,
@@ -77,13 +77,13 @@ pub struct SpaceReply {
 pub struct DirectorySpace {
     /// Records that can be read.
     pub live: u64,
-    /// Expired and deleted records, and padding, whose space has not been reclaimed yet.
+    /// Space that has not been reclaimed yet from expired records, deleted records and padding.
     pub dead: u64,
     /// Space that is preallocated for future records.
     pub reserved: u64,
     /// Size of the files that are waiting for the cleaner. Also counted in `live` and `dead`.
     pub cleanable: u64,
-    /// Free space of the file system that batches may use, measured at most a few seconds ago.
+    /// Free file system space that is available for batches, measured at most a few seconds ago.
     pub free: u64,
     /// Change of `live` plus `dead`, averaged over the last 5 to 10 minutes.
     pub growth_per_hour: i64,
@@ -115,7 +115,7 @@ pub struct TopicSpace {
     pub topic: TopicId,
     /// Batches that can be read.
     pub live: u64,
-    /// Batches below the log start offset whose space has not been reclaimed yet.
+    /// Batches that are below the log start offset but whose space has not been reclaimed yet.
     pub dead: u64,
 }
 

@@ -90,7 +90,7 @@ impl TopicSettings {
         Self { partitions, replicas: 0, retention_ms: None, retention_bytes: None, cleanup }
     }
 
-    /// Settings that keep each record until all work queues of the topic have finished it, and no longer.
+    /// Settings that keep each record only until all of the topic's work queues have finished it.
     #[must_use]
     pub fn queue(partitions: u32) -> Self {
         let cleanup = Cleanup { policy: CleanupPolicy::Queue, ..Cleanup::default() };
@@ -168,8 +168,8 @@ pub struct TopicInfo {
     pub places: Vec<PartitionPlace>,
     /// The responding broker, and all brokers of the cluster.
     pub brokers: Brokers,
-    /// Replicas of the topic's lanes, ordered by lane, the preferred leader of each lane first. Empty without a
-    /// cluster. At most [`REPLICA_PLACES_MAX`](super::REPLICA_PLACES_MAX).
+    /// Replicas of the topic's lanes, ordered by lane. Within each lane, the preferred leader comes first. Empty
+    /// without a cluster. At most [`REPLICA_PLACES_MAX`](super::REPLICA_PLACES_MAX).
     pub replica_places: Vec<ReplicaPlace>,
     /// Whether the cluster writes to a bucket, in which case the tiered storage configs are in effect.
     pub has_bucket: bool,
@@ -408,7 +408,7 @@ pub struct TopicAlter {
     pub name: String,
     /// The changes. Invalid values get their own error codes, not `Malformed`.
     pub changes: TopicChanges,
-    /// Changes to named configs. They are applied in this order after `changes`, either all or none.
+    /// Changes to named configs. They are applied in this order after `changes`. Either all are applied, or none.
     pub configs: Vec<ConfigChange>,
     /// Timeout on the broker. 0 means no limit.
     pub timeout_ms: u32,

@@ -28,9 +28,9 @@ pub const TRANSACTION_TIMEOUT_MS_MAX: u32 = 3_600_000;
 /// Maximum number of batches in one write, and of items in one reply.
 pub const TRANSACTION_PAGE_MAX: usize = 1_024;
 
-/// A config that is only accepted when creating a topic, and is not stored. Its value names another topic. Each new
-/// partition is placed in the same lane as that topic's partition with the same number (modulo its partition count), so
-/// that one atomic write can reach both.
+/// A config that is only accepted when creating a topic, and is not stored. Its value names another topic. Partition N
+/// of the new topic is placed in the same lane as partition N of the named topic, so that one atomic write can reach
+/// both. N is taken modulo the named topic's partition count.
 pub const BESIDE_CONFIG: &str = "beside";
 
 /// Returns the number of the partition of [`TRANSACTIONS_TOPIC`] that holds a transactional id.
@@ -55,7 +55,7 @@ fn is_producer(producer: ProducerId, epoch: u16) -> bool {
     producer <= ProducerId::MAX && epoch <= PRODUCER_EPOCH_MAX
 }
 
-/// The state of the latest transaction of an id.
+/// The state of an id's latest transaction.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum TransactionState {
     /// The id's current producer has not started a transaction yet.
@@ -122,7 +122,7 @@ tables! {
         is_transactional_id(&it.id) => "a transactional id has 1 to 1,024 bytes",
     };
 
-    /// An operator's request to abort the open transaction of an id, as its timeout would.
+    /// An operator's request to abort an id's open transaction, as if the transaction had timed out.
     TransactionAbort, TransactionAbortArgs {
         /// The transactional id.
         id: String,
@@ -144,7 +144,7 @@ tables! {
     TransactionBatch, TransactionBatchArgs {
         /// The partition.
         partition: PartitionId,
-        /// The batch, with the producer id and epoch of its write.
+        /// The batch. It carries the same producer id and epoch as the enclosing write.
         bytes: Option<Vec<u8>>,
     };
 
@@ -181,8 +181,8 @@ tables! {
         producer: ProducerId = ProducerId::NONE,
         /// The transaction's epoch.
         epoch: u16,
-        /// If nonzero, this write is a whole transaction, which the lane commits on its own. Each subsequent atomic
-        /// write from the same producer id has a higher number, and a retry gets the outcome of the first attempt.
+        /// If nonzero, this write is a whole transaction, which the lane commits on its own. The number increases with
+        /// each atomic write from the same producer id. A retry gets the outcome of the first attempt.
         atomic_number: u64,
         /// Whether an earlier attempt of this request may have arrived.
         sent_before: bool,
@@ -238,7 +238,7 @@ tables! {
         /// When the unfinished transaction began, in ms since 1970. 0 if there is none.
         began_ms: i64,
         /// One partition id for each lane in which the transaction is unfinished. Each lane is represented by the first
-        /// of its partitions that the transaction wrote to.
+        /// partition that the transaction wrote to in that lane.
         partitions: Vec<u32>,
     };
 
@@ -268,9 +268,9 @@ tables! {
         last_sequence: u32,
         /// Append time of the producer's last batch, in ms since 1970.
         last_append_ms: i64,
-        /// Whether the producer has records of an unfinished transaction in the partition.
+        /// Whether the partition contains records from this producer's unfinished transaction.
         is_open: bool,
-        /// Offset of the first record of the producer's unfinished transaction.
+        /// Offset of the first record in the producer's unfinished transaction.
         first_offset: Offset,
     };
 

@@ -1,7 +1,7 @@
 //! Chooses the steps of a plan that may run at the same time.
 //!
-//! The copy rate applies per lane, so limiting the number of concurrent replica copies per broker bounds the load on
-//! its disks and network.
+//! The copy rate applies per lane, so the number of concurrent replica copies per broker is limited. This bounds the
+//! load on the broker's disks and network.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +30,8 @@ pub fn steps_to_begin<'a>(
 
     for (at, step) in steps.iter().enumerate() {
         let (id, targets) = match *step {
-            // A step to exactly two replicas is part of moving a single-replica lane. Such steps are excluded here,
-            // because a plan finishes one such move before it starts the next.
+            // A step that leaves the lane with exactly two replicas is part of moving a single-replica lane. Such steps
+            // are excluded here, because a plan finishes one such move before it starts the next.
             Operation::Replace { lane, ref replicas } if replicas.len() != 2 => {
                 let is_new =
                     |id: &BrokerId| status.lane(lane).is_some_and(|it| it.replica(*id).is_none());

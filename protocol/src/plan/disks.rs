@@ -5,8 +5,8 @@ use crate::disk_balance::{Disk, Disks};
 use crate::ids::BrokerId;
 use crate::message::{BrokerStatus, ClusterStatusReply, DiskStatus, LaneStatus, Operation};
 
-/// The working disks of a broker, each with the replicas that it holds or is receiving. Returns `None` if their free
-/// space is unknown.
+/// The working disks of a broker, each with the replicas that it holds or is receiving. Returns `None` if the disks'
+/// free space is unknown.
 pub(super) fn disks_of(status: &ClusterStatusReply, broker: &BrokerStatus) -> Option<Disks> {
     let disk = |disk: &DiskStatus| {
         let size_here = |lane: &LaneStatus| {
@@ -58,8 +58,8 @@ pub(super) fn plan_disk_balance(status: &ClusterStatusReply) -> Result<Vec<Opera
     unknown.filter(|_| steps.is_empty()).map_or(Ok(steps), Err)
 }
 
-/// Steps that move all replicas from one disk of a broker to its other disks. Replicas on a failed or missing disk are
-/// rebuilt from the other brokers.
+/// Steps that move all replicas from one of a broker's disks to that broker's other disks. Replicas on a failed or
+/// missing disk are rebuilt from the other brokers.
 ///
 /// # Errors
 /// [`NoPlan`] says why there is no plan.

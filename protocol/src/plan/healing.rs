@@ -1,8 +1,8 @@
 //! The plans that the controller runs automatically: rebuilding lost replicas, and giving a broker its fair share of
 //! replicas.
 //!
-//! They choose brokers the same way as operator plans do, but leave a tenth of each disk free, because no operator is
-//! watching.
+//! These plans choose brokers the same way as operator plans do, but leave a tenth of each disk free, because no
+//! operator is watching.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +15,11 @@ use crate::message::{ClusterStatusReply, LaneStatus, Operation, ReplicaStatus};
 pub struct Repair {
     /// At most one step for each lane.
     pub steps: Vec<Operation>,
-    /// The reason why a lane with a lost replica got no step, if there is such a lane.
+    /// If a lane has a lost replica but no step could be planned for it, this is the reason.
     pub obstacle: Option<NoPlan>,
 }
 
-/// Plans a replacement for each lost replica: on another broker, or else on another disk of its own broker.
+/// Plans a replacement for each lost replica: on another broker, or else on another disk of the same broker.
 ///
 /// A lane that is being copied gets no additional step. The lanes that have lost the most replicas come first.
 ///
@@ -69,9 +69,9 @@ pub fn is_on_dead_disk(status: &ClusterStatusReply, replica: &ReplicaStatus) -> 
 
 /// Whether the replicas are so unbalanced that the controller should rebalance them automatically.
 ///
-/// This is the case if a lane could span one more rack or move into its pool, or if a broker has less than two thirds
-/// of its fair share and could take more. Smaller imbalances may be the operator's choice. Single-replica lanes only
-/// move on an operator's command.
+/// True if a lane could span one more rack or move into its pool. Also true if a broker has less than two thirds of its
+/// fair share and could take more. Smaller imbalances may be the operator's choice. Single-replica lanes only move on
+/// an operator's command.
 #[must_use]
 pub fn is_share_due(status: &ClusterStatusReply) -> bool {
     let Ok(model) = Model::with_headroom(status) else { return false };
@@ -95,7 +95,7 @@ pub fn is_share_due(status: &ClusterStatusReply) -> bool {
 /// The next steps of [`plan_balance`](super::plan_balance), excluding moves between a broker's disks.
 ///
 /// # Errors
-/// As for that plan.
+/// As for `plan_balance`.
 pub fn plan_share(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPlan> {
     if !are_all_replicated(status) {
         return Ok(Vec::new());

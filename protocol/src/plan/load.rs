@@ -9,7 +9,8 @@ use super::{Lane, Model};
 use crate::ids::{BrokerId, LaneId, ShardId};
 use crate::pool::PoolName;
 
-/// Load differences per core below this are ignored: 64 KiB per second, or 16 requests per second.
+/// A difference in load between cores is ignored if it is below this threshold: 64 KiB per second, or 16 requests per
+/// second.
 const LOAD_NOISE: u64 = 64 << 10;
 
 /// A shard of a broker.
@@ -26,13 +27,13 @@ impl Model {
         (broker, self.layout(broker).shard_of(lane, class))
     }
 
-    /// The broker to which a lane's load is attributed: its preferred leader, or the current leader while the preferred
-    /// one cannot lead.
+    /// The broker to which a lane's load is attributed: the lane's preferred leader, or the current leader while the
+    /// preferred one cannot lead.
     fn load_bearer(&self, lane: &Lane) -> Option<BrokerId> {
         lane.replicas.first().copied().filter(|id| self.candidates.contains(id)).or(lane.leader)
     }
 
-    /// Total load of each core that leads a lane, on the brokers that may take on more.
+    /// Total load of each core that leads a lane. Includes only the brokers that may take on more load.
     fn loads(&self) -> BTreeMap<Core, u64> {
         let mut loads: BTreeMap<Core, u64> = BTreeMap::new();
         for (id, lane) in &self.lanes {
@@ -71,9 +72,9 @@ impl Model {
         transfers
     }
 
-    /// The next leadership transfer that relieves one of the most loaded cores. Afterwards, both the source and the
-    /// target core must have less load than the source had before, by at least a tenth of the busiest core's load. This
-    /// margin ensures that no transfer is undone by the next one, so the sequence terminates.
+    /// The next leadership transfer that relieves one of the most loaded cores. Afterwards, the source core and the
+    /// target core must each have less load than the source had before. The difference must be at least a tenth of the
+    /// busiest core's load. This margin ensures that no transfer is undone by the next one, so the sequence terminates.
     pub(super) fn next_load_transfer(&self, pool: Option<PoolName>) -> Option<(LaneId, BrokerId)> {
         let loads = self.loads();
         let transfers = self.transfers();
@@ -120,8 +121,8 @@ impl Model {
         let leads_of = |broker: BrokerId| leads.get(&broker).copied().unwrap_or(0);
         let transfers = self.transfers();
 
-        // Find the lowest lane count of any possible target. Only a core that leads at least two more lanes than that
-        // can start a chain, so a balanced cluster needs no search at all.
+        // Find the lowest lane count of any possible target. A core can start a chain only if its own count is at least
+        // two higher, so a balanced cluster needs no search at all.
         let fewest = transfers.values().flatten().map(|(_, to)| count_of(*to)).min()?;
         let mut too_crowded = crowded.iter().take_while(|(_, count)| fewest + 1 < *count);
         let chain = too_crowded.find_map(|&(from, count)| {
@@ -147,7 +148,7 @@ fn chain_from(
     from: Core,
     is_end: impl Fn(Core) -> bool,
 ) -> Option<Vec<(LaneId, BrokerId)>> {
-    // Breadth-first search. For each core reached, record the lane that it receives and the core that hands it over.
+    // Breadth-first search. For each core reached, record which lane the core receives, and from which core.
     let mut reached: BTreeMap<Core, Option<(LaneId, Core)>> = BTreeMap::from([(from, None)]);
     let mut queue = VecDeque::from([from]);
     while let Some(gives) = queue.pop_front() {

@@ -1,9 +1,9 @@
 //! Plans: sequences of cluster operations that change the replication factor, remove a broker or a disk, or balance the
-//! lanes. They are pure functions of a cluster status.
+//! lanes. Plans are pure functions of a cluster status.
 //!
-//! A plan is recomputed from each new status, and only its first steps are executed, so an interrupted plan resumes
-//! from the current state and adapts to any changes in the meantime. Both the client's `Admin::carry_out_plan` and the
-//! controller's self-healing work this way.
+//! A plan is recomputed from each new status, and only its first steps are executed. An interrupted plan therefore
+//! resumes from the current state, and adapts to anything that has changed in the meantime. Both the client's
+//! `Admin::carry_out_plan` and the controller's self-healing work this way.
 
 mod concurrency;
 mod disks;
@@ -30,7 +30,7 @@ use crate::pool::{FIRST_LANES_MAX, LaneClass, PoolName};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NoPlan {
-    /// No broker has this id, and no removal of such a broker is still in progress.
+    /// No broker has this id, and no removal is in progress for this id.
     #[error("broker {broker} does not exist")]
     UnknownBroker {
         /// The unknown broker.
@@ -66,7 +66,7 @@ pub enum NoPlan {
         /// Broker that holds the replica.
         broker: BrokerId,
     },
-    /// Too few of the lane's other replicas are caught up to replace one.
+    /// The replica cannot be replaced, because too few of the lane's other replicas are caught up.
     #[error("lane {lane} has no quorum of replicas that are caught up")]
     NoQuorum {
         /// The lane.
@@ -96,8 +96,8 @@ pub enum NoPlan {
         /// The broker.
         broker: BrokerId,
     },
-    /// The lanes have all their replicas, but the metadata group still has fewer voters. Temporary: voters are added
-    /// automatically.
+    /// The lanes have all their replicas, but the metadata group does not have enough voters yet. Temporary: voters are
+    /// added automatically.
     #[error("the metadata does not have all its voters yet")]
     VotersNotReady,
 }
@@ -116,12 +116,12 @@ impl NoPlan {
     }
 }
 
-/// Steps that remove a broker from the cluster. The broker is drained if it is alive, its replicas move to the brokers
-/// `onto` (or to any broker, if `onto` is empty), and then the broker is removed.
+/// Steps that remove a broker from the cluster. If the broker is alive, it is drained first. Its replicas then move to
+/// the brokers `onto` (or to any broker, if `onto` is empty), and finally the broker is removed.
 ///
-/// A replica goes to a rack without another replica of the lane, if possible. Among the brokers in such racks, the one
-/// with the fewest replicas per core is chosen. The new replica takes the old replica's place in the leader preference
-/// order, so the lanes that the removed broker led are spread over the remaining brokers.
+/// If possible, a replica goes to a rack that holds no other replica of the lane. Among the brokers in such racks, the
+/// one with the fewest replicas per core is chosen. The new replica takes the old replica's place in the leader
+/// preference order, so the lanes that the removed broker led are spread over the remaining brokers.
 ///
 /// # Errors
 /// [`NoPlan`] says why there is no plan.
@@ -202,8 +202,8 @@ pub fn plan_removal(
 /// keep their replicas and get no new ones.
 ///
 /// # Errors
-/// [`NoPlan::ControllerUnreachable`]. [`NoPlan::LoadNotKnown`] if only leadership steps could remain, and
-/// [`NoPlan::SpaceNotKnown`] likewise for disk steps.
+/// [`NoPlan::ControllerUnreachable`]. [`NoPlan::LoadNotKnown`] if leadership steps are next but a lane's load is
+/// unknown. [`NoPlan::SpaceNotKnown`] if disk steps are next but a broker's free space is unknown.
 pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPlan> {
     // A controller that has just lost contact with all other brokers still responds, and reports them as dead. The plan
     // would then find no broker to move replicas to, and would wrongly report the cluster as balanced.
@@ -217,7 +217,7 @@ pub fn plan_balance(status: &ClusterStatusReply) -> Result<Vec<Operation>, NoPla
     if steps.is_empty() { disks::plan_disk_balance(status) } else { Ok(steps) }
 }
 
-/// The first three kinds of steps of [`plan_balance`]. Stops planning moves once it has `steps_max` steps.
+/// Plans the first three kinds of steps in [`plan_balance`]. Stops planning moves once there are `steps_max` steps.
 fn plan_brokers(
     mut model: Model,
     status: &ClusterStatusReply,
@@ -369,8 +369,8 @@ impl Model {
         self.lanes.values().filter(|lane| lane.replicas.contains(&broker)).count()
     }
 
-    /// Number of replicas that the broker has on the core that runs this lane, or that would run it if the broker had a
-    /// replica.
+    /// Number of replicas on the broker's core for this lane. If the broker has no replica of the lane, uses the core
+    /// that would run the lane.
     fn copies_beside(&self, id: LaneId, broker: BrokerId) -> usize {
         let held = self.lanes.iter().filter(|(_, lane)| lane.replicas.contains(&broker));
         held.filter(|(other, _)| self.core(**other, broker) == self.core(id, broker)).count()
@@ -462,7 +462,7 @@ impl Model {
         Operation::Transfer { lane: id, to }
     }
 
-    /// A broker with a core that leads no lane, if there are fewer lanes than cores.
+    /// If there are fewer lanes than cores, returns a broker on which some core leads no lane.
     fn next_broker_for_lanes(&self) -> Option<BrokerId> {
         let copies = self.replicas_per_lane();
         let shards = |id: &BrokerId| self.first_lanes(*id);
@@ -518,8 +518,8 @@ impl Model {
         self.next_rack_move().or_else(|| self.next_move_into_pool()).or_else(leveling)
     }
 
-    /// Next replica to move out of a rack that holds too many of its lane's replicas, as lane, source and target. Lanes
-    /// end up in that state while a rack is down.
+    /// Finds a rack that holds too many replicas of one lane, and returns the next move out of that rack as lane,
+    /// source and target. Lanes end up in that state while a rack is down.
     fn next_rack_move(&self) -> Option<(LaneId, BrokerId, BrokerId)> {
         let one_per_rack: BTreeMap<&String, BrokerId> =
             self.candidates.iter().filter_map(|id| Some((self.rack(*id)?, *id))).collect();

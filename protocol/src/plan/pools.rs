@@ -31,14 +31,14 @@ impl Model {
         ((count as u64) << 40) / u64::from(self.layout(broker).shard_count(pool).max(1))
     }
 
-    /// Whether the broker would run the lane in its pool. Always true for an ordinary lane.
+    /// Whether the broker would run the lane on the shards of the lane's pool. Always true for an ordinary lane.
     pub(super) fn is_in_pool(&self, id: LaneId, broker: BrokerId) -> bool {
         let pooled = self.lanes.get(&id).filter(|lane| lane.pool.is_some());
         pooled.is_none_or(|lane| self.layout(broker).pool_running(id, lane.class) == lane.pool)
     }
 
-    /// Next replica to move off a broker that lacks the lane's pool, as lane, source and target. The move never worsens
-    /// the lane's spread across racks.
+    /// Finds a replica whose broker lacks the lane's pool, and returns the move as lane, source and target. The move
+    /// never worsens the lane's spread across racks.
     pub(super) fn next_move_into_pool(&self) -> Option<(LaneId, BrokerId, BrokerId)> {
         for (&id, lane) in self.lanes.iter().filter(|(_, lane)| lane.pool.is_some()) {
             for &from in &lane.replicas {

@@ -13,9 +13,9 @@ const VOTERS_MAX: usize = 5;
 /// Steps that give every lane `count` replicas, one lane at a time. The lanes stay available throughout, and keep their
 /// leaders.
 ///
-/// New replicas go to racks without a replica of the lane, then to the brokers with the fewest replicas per core.
-/// Replicas are removed from dead and draining brokers first, then from racks with several replicas, then from the
-/// brokers with the most replicas.
+/// For a new replica, the plan first prefers a rack that holds no replica of the lane, and then the broker with the
+/// fewest replicas per core. Replicas are removed from dead and draining brokers first, then from racks with several
+/// replicas, then from the brokers with the most replicas.
 ///
 /// # Errors
 /// [`NoPlan`] says why there is no plan.
@@ -100,7 +100,7 @@ impl Model {
         self.lanes.entry(id).and_modify(|lane| lane.replicas.retain(|it| *it != broker));
     }
 
-    /// Steps that leave this broker as the lane's only replica.
+    /// Steps that leave the lane with a single replica, on this broker.
     pub(super) fn keep_only(&mut self, id: LaneId, broker: BrokerId) -> Vec<Operation> {
         let transfer = (self.lanes[&id].leader != Some(broker)).then(|| self.transfer(id, broker));
         self.lanes.entry(id).and_modify(|lane| lane.replicas = vec![broker]);

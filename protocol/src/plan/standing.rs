@@ -1,4 +1,5 @@
-//! Cluster operations, evaluated from a cluster status: the leaders that an operation would change, and its progress.
+//! Evaluates a cluster operation against a cluster status: which leaders the operation would change, and how far it has
+//! progressed.
 
 use crate::ids::{BrokerId, LaneId};
 use crate::message::{ClusterStatusReply, LaneStatus, Operation, ReplicaStatus};
@@ -35,8 +36,8 @@ pub fn planned_transfers(
     let planned =
         |lane: &LaneStatus, to| PlannedTransfer { lane: lane.lane, from: lane.leader, to };
     match *operation {
-        // Reassigning replicas keeps the leader, and only brokers without replicas are removed. A leader that moves to
-        // another disk regains leadership afterwards.
+        // Reassigning replicas does not change the leader, and a broker can be removed only if it has no replicas. A
+        // leader that moves to another disk regains leadership afterwards.
         Operation::Replace { .. }
         | Operation::Remove { .. }
         | Operation::AddLanes { .. }
@@ -72,7 +73,8 @@ pub fn planned_transfers(
     }
 }
 
-/// Progress of an operation, according to a status from the metadata version in which it started, or a later one.
+/// Progress of an operation, according to `status`. The status must be at least as recent as the metadata version in
+/// which the operation started.
 #[must_use]
 pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing {
     match *operation {
@@ -96,8 +98,8 @@ pub fn standing(operation: &Operation, status: &ClusterStatusReply) -> Standing 
             Some(it) if it.adding.iter().any(|new| !replicas.contains(&new.broker)) => {
                 Standing::Canceled
             }
-            // New replicas copy the lane first. Then the leader starts a new epoch with them, which shows up as a
-            // transfer to itself.
+            // New replicas copy the lane first. Then the leader starts a new epoch with them. The new epoch shows up as
+            // a transfer from the leader to itself.
             Some(it)
                 if !it.adding.is_empty() || it.leader.is_some() && it.moving_to == it.leader =>
             {
@@ -180,7 +182,7 @@ fn disk_move_standing(
     };
     match replica.files.moving_to_disk {
         // The replica must also be caught up. If its old disk was lost, the replica is assigned to the new disk before
-        // it has copied the lane.
+        // the replica has copied the lane.
         None if replica.files.disk == disk && replica.is_caught_up && lane.is_serving => {
             Standing::Done
         }
@@ -190,7 +192,7 @@ fn disk_move_standing(
     }
 }
 
-/// The given lanes whose erasure has not finished. An empty list means all lanes.
+/// Returns those of the given lanes whose erasure has not finished. An empty input list means all lanes.
 fn erasing<'a>(
     status: &'a ClusterStatusReply,
     lanes: &'a [LaneId],
@@ -371,7 +373,7 @@ mod tests {
             status.metadata_leader = leader;
             assert_eq!(standing(&operation, &status), Standing::InProgress { lanes: vec![] });
         }
-        // Both lanes prefer broker 1, and return to it once it may lead again.
+        // Both lanes prefer broker 1, so their leadership returns to broker 1 once it may lead again.
         let back = Operation::Undrain { broker: BrokerId(1) };
         assert_eq!(planned_transfers(&back, &status).len(), 2);
         assert_eq!(standing(&back, &status), Standing::Canceled);

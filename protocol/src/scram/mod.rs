@@ -123,7 +123,7 @@ pub enum ScramError {
     /// The client wants to act as another user.
     #[error("the authorization id differs from the user's name")]
     AuthorizationId,
-    /// The client's last message does not repeat the header of its first.
+    /// The client's last message does not repeat the header from the first message.
     #[error("the channel binding differs from that of the first message")]
     ChannelBinding,
     /// The message belongs to another exchange.
@@ -135,7 +135,7 @@ pub enum ScramError {
     /// The salt is empty or too long.
     #[error("a salt must have 1 to {SALT_BYTES_MAX} bytes")]
     Salt,
-    /// A key does not have the length of the mechanism's hash.
+    /// A key's length differs from the length of the mechanism's hash.
     #[error("a key does not have the length of the mechanism's hash")]
     KeyLength,
     /// The client does not know the password.
@@ -212,7 +212,7 @@ impl Verifier {
         SaltedPassword::derive(mechanism, password, salt, iterations).verifier()
     }
 
-    /// Computes the verifier from the result of PBKDF2, which Kafka's tools send.
+    /// Computes the verifier from a PBKDF2 result. Kafka's tools send such a result.
     #[must_use]
     pub fn from_salted_password(
         mechanism: Mechanism,

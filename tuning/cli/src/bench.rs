@@ -28,7 +28,7 @@ pub struct Bench {
     program: PathBuf,
     /// A temporary folder on the data disk that holds scenarios, results and the brokers' data.
     folder: TempDir,
-    /// Set by a signal. The program then shuts down cleanly, which removes the folder and reverts the host settings.
+    /// Set by a signal. The program then shuts down cleanly: it removes the folder and reverts the host settings.
     is_interrupted: Arc<AtomicBool>,
 }
 
@@ -93,7 +93,8 @@ impl Bench {
         command
     }
 
-    /// Runs the bench to completion. `on_line` gets each line of its output, and may write to its input.
+    /// Runs the bench to completion. `on_line` gets each line of the bench's output, and may write to the bench's
+    /// input.
     pub fn run(
         &self,
         command: &mut Command,
@@ -176,8 +177,8 @@ impl Bench {
 }
 
 impl Load {
-    /// Returns a saturating load. It uses four partitions, so that a producer's limit of five batches in flight per
-    /// partition is not the bottleneck.
+    /// Returns a saturating load. It uses four partitions, because a producer allows only five batches in flight per
+    /// partition, and that limit must not be the bottleneck.
     pub fn saturating(record_bytes: u64) -> Self {
         Self { pace: Pace::Saturating, record_bytes, partitions: 4 }
     }

@@ -134,14 +134,14 @@ pub struct Network {
     pub round_trip: Latency,
 }
 
-/// Software costs, measured with one shard on one core and the bench on a second.
+/// Software costs, measured with one shard on one core and with the bench on another core.
 #[derive(Serialize, Deserialize)]
 pub struct Broker {
     pub acks: Vec<Ack>,
     pub records: Vec<RecordCost>,
 }
 
-/// Response time of durable records of [`LIGHT_RECORD_BYTES`] that arrive at random.
+/// Response time for durable records that arrive at random times. Each record has [`LIGHT_RECORD_BYTES`].
 #[derive(Serialize, Deserialize)]
 pub struct Ack {
     pub records_per_second: u64,
@@ -166,8 +166,8 @@ pub struct CapacityFile {
 }
 
 impl CapacityFile {
-    /// Reads the capacity file. A file for a different host or disk is an error if it was named explicitly, and is
-    /// ignored otherwise.
+    /// Reads the capacity file. A file that describes a different host or disk is ignored, unless the file was named
+    /// explicitly, in which case this fails.
     pub fn read(&self, host: &Host) -> Result<Option<Capacity>> {
         match &self.capacity {
             Some(path) => Capacity::read(path, host).map(Some),
@@ -217,7 +217,7 @@ impl Disk {
         Some(self.commit(method, FileState::Written, BLOCK_BYTES, 1)?.latency)
     }
 
-    /// Durable bytes per second into new segments, with the largest write groups.
+    /// Bytes per second that are durably written to new segments, using the largest write groups.
     pub fn durable_bandwidth(&self, method: FlushMethod, depth: u64) -> Option<u64> {
         Some(self.commit(method, FileState::Reserved, COMMIT_BYTES_MAX, depth)?.bytes_per_second)
     }

@@ -109,7 +109,7 @@ impl Observed {
         Rates::sum(self.shards.iter().map(|shard| shard.per_second))
     }
 
-    /// CPU time per second outside the pools, on the busiest broker.
+    /// CPU time per second that the busiest broker uses outside its pools.
     pub fn busy_cores(&self) -> f64 {
         let cores_of = |broker: u32| {
             let ordinary = self.shards_of(broker).filter(|shard| shard.pool.is_none());

@@ -1,4 +1,4 @@
-//! Reads and writes the tool's own files, with errors that name them.
+//! Reads and writes the tool's own files. Errors include the file name.
 
 use std::fs::{self, File};
 use std::io::{self, Read};

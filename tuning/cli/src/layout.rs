@@ -25,7 +25,7 @@ const SYSCTLS: [&str; 5] = [
 pub struct Layout {
     /// Core of each shard.
     pub cores: Vec<usize>,
-    /// Number of shards, which use the first entries of `cores`. 0 means no limit.
+    /// Number of shards. The shards use the first entries of `cores`. 0 means no limit.
     shards: usize,
     /// The pools take the last shards, in this order.
     pub pools: Vec<Pool>,

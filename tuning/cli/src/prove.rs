@@ -137,8 +137,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-/// Runs the comparison. Before each measurement, the bench waits while `before_turn` is called, with 0 for layout A and
-/// 1 for layout B.
+/// Runs the comparison. Before each measurement, the bench waits for a call to `before_turn`. The argument is 0 for
+/// layout A and 1 for layout B.
 fn compare(
     arguments: &Arguments,
     bench: &Bench,

@@ -68,7 +68,7 @@ pub fn plural(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-/// Formats cores in any order as `0-3,8`, or `none`.
+/// Formats cores as `0-3,8`, or `none`. The input may be in any order.
 pub fn cores(cores: &[usize]) -> String {
     match cores {
         [] => "none".into(),

@@ -89,8 +89,8 @@ pub fn run(folder: &Path, options: &Options) -> Result<Device> {
     thread.join()
 }
 
-/// Fills a new file of `file_bytes` using the largest write size, and fsyncs it. Returns bytes per second, including
-/// the fsync.
+/// Fills a new file of `file_bytes` using the largest write size, and fsyncs it. Returns the rate in bytes per second.
+/// The measured time includes the fsync.
 ///
 /// The file's space is allocated but not zero-filled, like that of a new segment under heavy load.
 pub fn new_file_rate(folder: &Path, file_bytes: u64, options: &Options) -> Result<f64> {

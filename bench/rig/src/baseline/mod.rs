@@ -27,7 +27,7 @@ use crate::latency::Latencies;
 use crate::load::{Outcome, Shape, Span, Target};
 use crate::{load, os};
 
-/// The cores of the broker and of the load.
+/// The cores on which the broker and the load run.
 #[derive(Clone, Copy, Debug)]
 pub struct Cores {
     pub broker: usize,
@@ -44,7 +44,7 @@ impl Cores {
     }
 }
 
-/// Size of the zero-filled file, which equals that of a full-size segment.
+/// Size of the zero-filled file. A full-size segment has the same size.
 pub const FILE_BYTES: u64 = 256 << 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +84,7 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
 
     let outcome = load::run_beside(shape, &target, options.span, options.cores.load);
     if let Err(error) = &outcome {
-        // The server may still be waiting for the load to connect, so stop the server with a connection that sends no
+        // The server may still be waiting for the load to connect. To stop the server, open a connection and send no
         // hello. The failure may have started in the load or in the server, so report both errors.
         _ = std::net::TcpStream::connect(target.address);
         server.join().with_context(|| {

@@ -1,4 +1,5 @@
-//! The only place where the baseline server blocks: a single io_uring for sockets and disk, entered once per wake-up.
+//! The only place where the baseline server blocks: a single io_uring for both the sockets and the disk. The server
+//! enters it once per wake-up.
 //!
 //! Without io_uring, writes and fsyncs block the thread, and `poll` waits for the sockets.
 
@@ -78,7 +79,7 @@ impl<'a> Ring<'a> {
         };
         let entry = entry.user_data(tag);
         // SAFETY: the descriptors outlive the ring. A buffer's bytes are on the heap, and `in_flight` keeps them alive
-        // until the completion, even if the ring is dropped.
+        // until the request completes, even if the ring is dropped.
         while unsafe { uring.submission().push(&entry) }.is_err() {
             uring.submit()?;
         }

@@ -7,7 +7,7 @@ use std::mem;
 use super::disk::{BLOCK, Buffer};
 use super::ring::Order;
 
-/// The guarantee that an acknowledgment from the bare loop gives.
+/// What the bare loop guarantees when it acknowledges a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     /// The batch is in memory.
@@ -28,7 +28,7 @@ impl Mode {
     }
 }
 
-/// Size of one socket read. Holds several frames of the largest load shape, and still fits in the L2 cache.
+/// Size of one socket read. A read holds several frames of the largest load shape, and still fits in the L2 cache.
 pub const RECEIVE_BYTES: usize = 256 << 10;
 /// A write group is full once it reaches this size.
 const TARGET_BYTES: usize = 1 << 20;

@@ -67,8 +67,8 @@ pub struct Brokers {
     /// Reserves a Kafka listener port for each broker, if Kafka ports were requested.
     kafka_ports: Option<Network>,
     program: Program,
-    /// Path of the brokers' executable. It is resolved before [`Self::separate_disks`] is called, because after that
-    /// call, a process that runs in a chroot would get its own path as seen from outside the chroot.
+    /// Path of the brokers' executable. It is resolved before [`Self::separate_disks`] is called. After that call, a
+    /// process in a chroot would get the path as it appears from outside the chroot.
     program_path: PathBuf,
     /// Contains one folder per broker.
     pub folder: PathBuf,
@@ -93,7 +93,7 @@ struct Node {
     volume: Option<Volume>,
 }
 
-/// The cores that this process may use. Pinning the load to some of them does not change the result.
+/// The cores that this process may use. The returned list stays the same after the load is pinned to some of them.
 pub fn all_cores() -> &'static [usize] {
     static ALL: OnceLock<Vec<usize>> = OnceLock::new();
     ALL.get_or_init(corelog_tuning::allowed_cores)
@@ -101,7 +101,7 @@ pub fn all_cores() -> &'static [usize] {
 
 /// Default settings with the given number of shards, adjusted so that a broker also starts on a nearly full disk.
 pub fn base_config(shards: usize) -> Config {
-    // An automatically chosen port could collide with the port of a broker that starts later.
+    // If the admin port were chosen automatically, it could collide with the port of a broker that starts later.
     let admin = AdminSettings { listen: Listen::Off, ..AdminSettings::default() };
     let kafka = KafkaSettings { listen: Listen::Off, ..KafkaSettings::default() };
     Config { shards, admin, kafka, free_bytes_min: 0, ..Config::default() }
@@ -218,7 +218,7 @@ impl Brokers {
 
     /// Index of the member with this id.
     pub fn index_of(&self, id: BrokerId) -> Option<usize> {
-        // A standalone broker has the id 0 in its configuration, and describes its topics with that id.
+        // A standalone broker's configured id is 0, and the broker uses that id in its topic descriptions.
         let has_id = |at: &usize| self.id(*at) == id || self.config(*at).cluster.broker == id.0;
         self.members().into_iter().find(has_id)
     }
@@ -251,7 +251,7 @@ impl Brokers {
         self.nodes[at].command_line = Some(line.to_owned());
     }
 
-    /// The folder with a broker's configuration and log file.
+    /// The folder that contains a broker's configuration and log file.
     pub fn folder(&self, at: usize) -> PathBuf {
         self.folder.join(self.id(at).to_string())
     }
@@ -291,8 +291,8 @@ impl Brokers {
         Ok(begin.elapsed())
     }
 
-    /// Starts a broker without waiting for it. Call this on a thread that lives as long as the run, because the broker
-    /// is killed when that thread exits.
+    /// Starts a broker without waiting for it to respond. Call this on a thread that lives as long as the run, because
+    /// the broker is killed when that thread exits.
     pub fn launch(&mut self, at: usize) -> Result<()> {
         let folder = self.folder(at);
         fs::create_dir_all(&folder)?;
@@ -454,9 +454,9 @@ impl Drop for Brokers {
     }
 }
 
-/// Removes the bench's and the tests' environment variables from a command, because a broker would mistake them for
-/// misspelled settings. Also removes the variables that point to the user's own cluster or hold the user's S3 keys,
-/// because no test may use those.
+/// Removes two kinds of environment variables from a command. The variables of the bench and the tests are removed
+/// because a broker would mistake them for misspelled settings. The variables that point to the user's own cluster or
+/// hold the user's S3 keys are removed because no test may use them.
 pub fn withhold_variables(command: &mut Command) {
     for name in ["CORELOG_LOG", "CORELOG_PROGRAMS", "CORELOG_BROKER", "CORELOG_PROFILE"] {
         command.env_remove(name);

@@ -1,8 +1,8 @@
 //! The network between the brokers: either loopback, or one network namespace per broker, connected by a bridge. With
 //! namespaces, packets between two brokers can be dropped in one direction or both.
 //!
-//! A routing rule drops the packets at the receiver, so the sender sees no error, as with a cut cable. Addresses in
-//! namespaces are from 198.18.0.0/15, which is reserved for benchmarks.
+//! A routing rule drops the packets at the receiver, so the sender sees no error, as with a cut cable. The namespaces
+//! use addresses from 198.18.0.0/15, which is reserved for benchmarks.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::process::Command;
@@ -18,7 +18,7 @@ pub enum Network {
     Namespaces(Namespaces),
 }
 
-/// A loopback TCP port that no other bench run will use, even while its broker is down.
+/// A loopback TCP port that no other bench run will use, even while the broker on that port is down.
 pub struct ReservedPort {
     number: u16,
     /// The UDP port with the same number serves as the lock. The kernel releases it no matter how the process exits.

@@ -41,8 +41,8 @@ impl Brokers {
         self.admin_profile = Some(profile.addresses(Vec::new()));
     }
 
-    /// Returns the profile for the load, which is empty if the brokers have no key. Otherwise this creates a user with
-    /// ordinary ACL rules, because permission checks are cheaper for an admin.
+    /// Returns the profile for the load. If the brokers have no key, the profile is empty. Otherwise this creates a
+    /// user with ordinary ACL rules. An admin would skew the results, because its permission checks are cheaper.
     pub fn add_load_user(&self) -> Result<Profile> {
         let Some(admin) = &self.admin_profile else { return Ok(Profile::default()) };
         let (member, password) = (Principal::user(USER)?, random_password());
@@ -74,7 +74,7 @@ impl Brokers {
         self.addresses().into_iter().fold(builder, Builder::address)
     }
 
-    /// Whether a broker completes a hello, with a login if it has a key.
+    /// Whether the broker completes a hello. If the broker has a key, the hello includes a login.
     pub(super) fn answers(&self, at: usize) -> bool {
         let address = self.network.address(at);
         let Some(profile) = &self.admin_profile else {

@@ -1,4 +1,4 @@
-//! A file system (ext4 in a file) for one broker's data, which a test can fill up without affecting the machine.
+//! A separate file system (ext4 in a file) for one broker's data. A test can fill it up without affecting the machine.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use super::NeedsRoot;
 use crate::os::run;
 
-/// Number of attempts to allocate the free space. Each attempt asks for 1 MiB less.
+/// Number of attempts to allocate the free space. Each attempt asks for 1 MiB less than the previous one.
 const ATTEMPTS: u64 = 16;
 
 /// A mounted file system, which is unmounted on drop.

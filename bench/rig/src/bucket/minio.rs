@@ -71,12 +71,12 @@ impl MinIo {
         format!("s3://{BUCKET}/{folder}")
     }
 
-    /// The environment variables that a broker needs to connect to the server.
+    /// The environment variables that a broker needs in order to reach the server.
     pub fn variables(&self) -> Vec<(String, String)> {
         Self::variables_through(self.address())
     }
 
-    /// The environment variables that a broker needs to connect to the server through a proxy.
+    /// The environment variables that a broker needs in order to reach the server through a proxy.
     pub fn variables_through(proxy: SocketAddr) -> Vec<(String, String)> {
         vec![
             ("AWS_ENDPOINT_URL".into(), format!("http://{proxy}")),

@@ -36,7 +36,7 @@ pub fn checkpoint(client: &Client) -> Result<()> {
     await_status(client, |status| Ok(status.point_version >= version))
 }
 
-/// Waits until a standalone broker serves all records past their local retention from its bucket.
+/// Waits until a standalone broker uses its bucket to serve every record whose local retention has expired.
 pub fn evict(brokers: &mut Brokers) -> Result<()> {
     // Records are evicted from disk only once their segment is sealed, and a restart seals the last segment.
     let client = restart(brokers)?;

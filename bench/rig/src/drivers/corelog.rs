@@ -31,7 +31,7 @@ pub struct Corelog {
     replicas: usize,
     /// Creates and describes topics.
     client: Client,
-    /// The topics that may exist. A topic is listed unless its creation definitely failed.
+    /// The topics that may exist. A topic is listed unless the request to create it definitely failed.
     created: Mailbox<String>,
     topics: OnceLock<Arc<Topics>>,
     /// Clients for the next producers, connected before the run begins.
@@ -49,7 +49,7 @@ const FINDING_TIME_MAX: Duration = Duration::from_secs(60);
 /// How long brokers may take to form a cluster.
 const FORMING_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Number of core ids reserved per broker in [`Acknowledged::core`]. Equals the number of possible shard ids.
+/// Number of core ids that each broker has in [`Acknowledged::core`]. This is the number of possible shard ids.
 const CORES_PER_BROKER: u32 = 1 << 16;
 
 impl Corelog {
@@ -125,7 +125,7 @@ impl Corelog {
         self.reader(plan, &Vec::from_iter(plan.partitions()))
     }
 
-    /// Returns a client builder with the scenario's settings, and the config for that client's consumers.
+    /// Returns a client builder that has the scenario's settings, together with the config for that client's consumers.
     fn configured(&self) -> Result<(corelog::Builder, ConsumerConfig)> {
         let mut consumer = Ok(ConsumerConfig::default());
         let builder = builder(&self.addresses, &self.profile)
@@ -290,8 +290,8 @@ impl Driver for Corelog {
                     name: self.core_name(core_of(Leader { broker, shard: shard.shard })),
                     records: value("records_in"),
                     bytes: value("batch_bytes_in"),
-                    // With replication, count only the write groups written as leader, because a follower's write
-                    // groups contain none of the records counted here.
+                    // With replication, count only the write groups that the broker wrote as leader. A follower's write
+                    // groups contain none of the records that are counted here.
                     commits: value(if self.replicas > 1 { "commits_led" } else { "log_commits" }),
                 });
             }
@@ -314,8 +314,8 @@ fn core_of(leader: Leader) -> u32 {
 }
 
 /// Waits until the consumer's client knows the leaders of these partitions. Otherwise the client might have to look up
-/// ten thousand topics during the run, which would make it lag from the start and keep the broker busy with the
-/// lookups.
+/// ten thousand topics during the run. The consumer would then lag from the start, and the lookups would keep the
+/// broker busy.
 fn wait_until_found<'a>(
     consumer: &Consumer,
     partitions: impl Iterator<Item = (&'a String, u32)>,
@@ -415,7 +415,7 @@ struct Worker {
     _client: Client,
 }
 
-/// Jobs that a worker leases at a time.
+/// Number of jobs that a worker leases at a time.
 const JOBS_MAX: usize = 100;
 
 impl Reader for Worker {

@@ -1,5 +1,5 @@
-//! The interface between the bench and a broker. Supporting another kind of broker takes only a [`Driver`] that creates
-//! topics, provides producers and readers, and states what an acknowledgment means.
+//! The interface between the bench and a broker. To support another kind of broker, implement [`Driver`]. A driver
+//! creates topics, provides producers and readers, and states what an acknowledgment means.
 //!
 //! The harness decides when a record is sent. The driver timestamps each response as it arrives ([`Deliveries::push`]).
 
@@ -28,8 +28,8 @@ pub trait Driver: Send + Sync {
     /// Called once, before any producer or reader is created.
     fn make_topics(&self, topics: &TopicPlan) -> Result<()>;
 
-    /// Deletes the topics that [`Self::make_topics`] created, even if it failed halfway. Topics that existed before are
-    /// kept.
+    /// Deletes the topics that [`Self::make_topics`] created, even if that call failed halfway. Topics that existed
+    /// before are kept.
     fn delete_topics(&self) -> Result<()> {
         anyhow::bail!("the driver {} cannot delete topics", self.about().name)
     }
@@ -49,7 +49,7 @@ pub trait Driver: Send + Sync {
         )
     }
 
-    /// Leader of the first partition, if the broker has leaders.
+    /// The leader of the first partition, or `None` if this kind of broker has no leaders.
     fn leader(&self) -> Result<Option<BrokerId>> {
         Ok(None)
     }
@@ -98,7 +98,7 @@ impl TopicPlan {
         (0..self.count).flat_map(|topic| (0..self.partitions).map(move |number| (topic, number)))
     }
 
-    /// The stream name that stands for a partition, for brokers that have no topics or partitions.
+    /// The name of the stream that represents a partition on a broker that has no topics or partitions.
     pub fn stream(&self, topic: u32, partition: u32) -> String {
         format!("{}-{partition}", self.name(topic))
     }
@@ -115,7 +115,7 @@ pub struct Outgoing<'a> {
     pub level: Durability,
 }
 
-/// The upper bits of a delivery tag are the stream, the lower ones the record's sequence number.
+/// The upper bits of a delivery tag hold the stream, and the lower bits hold the record's sequence number.
 const SEQUENCE_BITS: u32 = 40;
 
 /// The number that a client returns with the outcome of this record.
@@ -134,8 +134,8 @@ pub trait Producer: Send {
 }
 
 pub trait Reader: Send {
-    /// Passes new records to `take`, waiting for them up to the timeout. After an error, the next call resumes reading
-    /// if possible.
+    /// Waits up to the timeout for new records, and passes them to `take`. After an error, the next call resumes
+    /// reading if possible.
     fn poll(&mut self, timeout: Duration, take: &mut dyn FnMut(Record<'_>)) -> Result<()>;
 }
 
@@ -149,7 +149,7 @@ pub struct Record<'a> {
     pub value: Option<&'a [u8]>,
 }
 
-/// Work of one core since its broker started.
+/// The work that one core has done since its broker started.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ShardWork {
     pub name: String,
@@ -160,7 +160,7 @@ pub struct ShardWork {
 
 #[derive(Clone, Debug)]
 pub struct Failure {
-    /// Whether the record is known not to be stored, now or later.
+    /// True if the record definitely was not stored and never will be.
     pub definite: bool,
     pub text: Box<str>,
 }

@@ -20,7 +20,7 @@ const SEGMENT_HEADER: usize = 128;
 /// The format version of a segment that replaces the entire log before it.
 const VERSION_REBUILT: u32 = 4;
 
-/// Reads all lanes except the metadata lane. `known` maps partition ids to the partitions of the run.
+/// Reads all lanes except the metadata lane. `known` maps partition ids to the run's partitions.
 pub fn read(
     broker: u32,
     data: &Path,
@@ -58,8 +58,8 @@ fn sorted(folder: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Adds a segment's entries to the log, after removing the entries that the segment supersedes. Skips a file whose
-/// sequence number is below `sequence_min`. Such a file was replaced by a rewritten segment, but a crash may have left
-/// it behind.
+/// sequence number is below `sequence_min`. A rewritten segment has replaced such a file, but a crash may have left the
+/// file behind.
 fn read_segment(
     bytes: &[u8],
     log: &mut Log,
@@ -89,7 +89,7 @@ fn read_segment(
             continue;
         };
         let entries = block.get(COMMIT_HEADER..length)?;
-        // Stop at the first damaged entry. The entries that are skipped become a missing range.
+        // Stop at the first damaged entry. The skipped entries become a missing range.
         for (entry, body) in Entries::new(entries).map_while(Result::ok) {
             if !is_local(&entry) {
                 // A gap entry stands for all LSNs up to the one in its offset field.
@@ -143,8 +143,8 @@ fn batch_in(
     Some((partition, ReadBatch { base: header.base_offset.0, at: u64::MAX, records }))
 }
 
-/// Length of the write group at the start of `block`, if it is intact and was not left over from an earlier use of the
-/// file.
+/// Returns the length of the write group at the start of `block`. Returns `None` if the write group is damaged, or is
+/// left over from an earlier use of the file.
 fn commit_length(block: &[u8], nonce: u64, position: u64) -> Option<usize> {
     let header = block.get(..COMMIT_HEADER)?;
     // The checksum covers everything but itself.

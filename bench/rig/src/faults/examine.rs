@@ -18,7 +18,7 @@ use crate::run::{Batches, Finished};
 
 const READING_MAX: Duration = Duration::from_secs(120);
 
-/// A high watermark that has not moved for this long is taken as the end of its partition.
+/// If a high watermark has not moved for this long, it is treated as the end of its partition.
 const QUIET: Duration = Duration::from_secs(1);
 
 /// Reads all partitions through their leaders, stops the brokers, reads their disks, and checks everything.
@@ -95,7 +95,7 @@ pub fn read_everything(
     Ok(reading)
 }
 
-/// Whether the check found nothing wrong and at least one record was acknowledged.
+/// True if at least one record was acknowledged and the check found nothing wrong.
 pub fn is_proved(result: &CheckResult, failures: &[String]) -> bool {
     let acknowledged = result.counts(Durability::QuorumDurable).acknowledged;
     result.is_clean() && failures.is_empty() && acknowledged > 0
@@ -113,8 +113,8 @@ pub fn report(result: &CheckResult, failures: &[String]) -> bool {
             .map(count);
         let [sent, mut acknowledged, refused, unknown, found, mut lost] = numbers;
         if !level.is_acknowledged() {
-            // This level has no acknowledgments. The history counts its records as acknowledged once the client has
-            // sent them, so these two counts would be misleading.
+            // This level has no acknowledgments. The history counts a record at this level as acknowledged once the
+            // client has sent it, so these two counts would be misleading.
             (acknowledged, lost) = ("-".into(), "-".into());
         }
         table.row([level.name().into(), sent, acknowledged, refused, unknown, found, lost]);

@@ -54,13 +54,13 @@ impl Injector {
         Self { random: Random::new(seed), active: BTreeSet::new() }
     }
 
-    /// Injects a fault, and heals it after a random time that depends on its kind.
+    /// Injects a fault, and heals it after a random time. The range of that time depends on the kind of fault.
     pub fn inflict(&mut self, brokers: &mut Brokers, fault: Fault, at: usize) -> Result<()> {
         self.begin(brokers, fault, at)?;
         let millis = match fault {
             Fault::Restart | Fault::Transfer | Fault::Replace => 0..=0,
             Fault::Drain => 0..=1000,
-            // Sometimes keep the broker down so briefly that it is back before its absence is detected.
+            // Sometimes keep the broker down only briefly, so that it is back before its absence is detected.
             Fault::Kill if self.random.below(3) == 0 => 0..=300,
             Fault::Kill => 0..=3000,
             Fault::Pause => 1000..=3000,
@@ -143,7 +143,7 @@ fn cut(brokers: &Brokers, fault: Fault, at: usize, is_cut: bool) -> Result<()> {
     Ok(())
 }
 
-/// Transfers one of the lanes that the broker leads, if any, to another replica.
+/// If the broker leads any lanes, transfers the leadership of one of them to another replica.
 fn transfer(brokers: &Brokers, broker: BrokerId, random: &mut Random) -> Result<()> {
     let mut pick = |count: usize| random.below(count.max(1) as u64) as usize;
     let status = admin(brokers)?.cluster()?;
@@ -155,7 +155,8 @@ fn transfer(brokers: &Brokers, broker: BrokerId, random: &mut Random) -> Result<
     carry_out(brokers, &Operation::Transfer { lane: lane.lane, to })
 }
 
-/// Adds a broker, moves all replicas from the broker at this index to it, and removes the old broker from the cluster.
+/// Replaces the broker at this index: adds a new broker, moves all of the old broker's replicas to the new one, and
+/// removes the old broker from the cluster.
 fn replace(brokers: &mut Brokers, at: usize) -> Result<()> {
     let admin = admin(brokers)?;
     let joined = brokers.add()?;

@@ -52,7 +52,8 @@ pub fn prove(
     let (ended, finished) =
         Prepared::new(&scenario, &driver, history)?.run(Progress::Hidden, |run| {
             wait_for_all(run, brokers)?;
-            // An error stops the faults but not the check. Print the error now, because it may cause the check to fail.
+            // After an error, fault injection stops but the check still runs. Print the error now, because it may cause
+            // the check to fail.
             let ended = faults(run, brokers, &driver).and_then(|()| wait_for_all(run, brokers));
             Ok(ended.inspect_err(|error| println!("FAILED: {error:#}")))
         })?;
@@ -64,7 +65,7 @@ pub fn prove(
     Ok(result)
 }
 
-/// A steady load at every durability level, from two clients, that runs until the caller stops it.
+/// A steady load that two clients send at every durability level. It runs until the caller stops it.
 pub fn load(per_second: f64) -> (Scenario, Vec<Stream>) {
     let mut scenario = Scenario::new(Plan::Constant { per_second }, f64::INFINITY);
     let producers = 2 * PRODUCERS.len() as u32;
@@ -84,8 +85,8 @@ pub fn wait_for_all(run: &Run<'_>, brokers: &mut Brokers) -> Result<Duration> {
     wait_for_service(run, brokers, &partitions)
 }
 
-/// Waits until each partition has acknowledged, at the given level, a record sent after this call. Returns how long
-/// that took.
+/// Waits until each partition has acknowledged a new record at the given level, and returns how long that took. A
+/// record is new if it was sent after this call began.
 pub fn wait_for_service(
     run: &Run<'_>,
     brokers: &mut Brokers,

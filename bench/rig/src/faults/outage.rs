@@ -1,4 +1,4 @@
-//! Outages: the longest time between two acknowledgments of a partition around a fault.
+//! Measures outages. An outage is the longest time that a partition goes without an acknowledgment around a fault.
 
 use std::time::Duration;
 
@@ -21,9 +21,9 @@ pub struct Outage {
     pub after: Duration,
 }
 
-/// Finds the longest outage after a fault. `times` holds the acknowledgment times in ascending order, and `from` and
-/// `until` are the start times of this fault and the next, all in ns. Returns `None` if nothing was acknowledged before
-/// the fault.
+/// Finds the longest outage after a fault. `times` holds the acknowledgment times in ascending order. `from` is the
+/// start of this fault, and `until` is the start of the next. All times are in ns. Returns `None` if nothing was
+/// acknowledged before the fault.
 pub fn longest(fault: usize, times: &[u64], from: u64, until: u64) -> Option<Outage> {
     let until = until.min(from + WINDOW);
     let first = times.partition_point(|at| *at < from).checked_sub(1)?;
@@ -46,7 +46,8 @@ pub fn longest(fault: usize, times: &[u64], from: u64, until: u64) -> Option<Out
     Some(Outage { length: Duration::from_nanos(longest), fault, after })
 }
 
-/// Formats p50, p99 and maximum, and lists the faults with the longest outages so that they can be found in the logs.
+/// Formats p50, p99 and maximum. Also lists the faults that caused the longest outages, so that those faults can be
+/// found in the logs.
 pub fn summary(gaps: &mut [Outage]) -> String {
     gaps.sort_unstable();
     let at = |percent: usize| {

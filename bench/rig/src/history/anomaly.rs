@@ -25,7 +25,7 @@ pub enum Reader {
     Disk(u32),
 }
 
-/// A violated rule. Converting it to a `&str` gives the name of its kind, which is used for counting.
+/// A violated rule. Converting it to a `&str` yields the name of its kind. Anomalies are counted by that name.
 #[derive(Clone, PartialEq, Eq, Debug, strum::IntoStaticStr, thiserror::Error)]
 #[strum(serialize_all = "kebab-case")]
 pub enum Anomaly {
@@ -49,16 +49,16 @@ pub enum Anomaly {
     /// was sent.
     #[error("overtook: {id} at {location} was sent after the ack of {other} at {other_location}")]
     Overtook { id: RecordId, location: Location, other: RecordId, other_location: Location },
-    /// The record is damaged or has the wrong key, or it was read from a topic that it had not been sent to yet.
+    /// The record is damaged, has the wrong key, or was read from a topic before it had been sent to that topic.
     #[error("phantom: {reader} read {} at {location}: damaged, or not sent there", or_unknown(.id, "record"))]
     Phantom { id: Option<RecordId>, location: Location, reader: Reader },
-    /// The record is visible, although sending it definitely failed.
+    /// The record is visible, although the attempt to send it definitely failed.
     #[error("refused, yet there: {id} at {location}")]
     Refused { id: RecordId, location: Location },
     /// The record is stored at a different location than its acknowledgment reported.
     #[error("misplaced: {id}, acknowledged at {acknowledged}, found at {found}")]
     Misplaced { id: RecordId, acknowledged: Location, found: Location },
-    /// One offset was acknowledged for two records.
+    /// Two records were acknowledged with the same offset.
     #[error("offset acknowledged twice: {id} and {other} at {location}")]
     OffsetConflict { id: RecordId, other: RecordId, location: Location },
     /// Records with the same key are in two partitions of a topic.
@@ -76,11 +76,11 @@ pub enum Anomaly {
     /// A disk and the cluster have different records at this offset.
     #[error("divergence: {location}, on {reader}")]
     Divergence { location: Location, reader: Reader },
-    /// A disk's entry at this LSN differs from the entry in the log with the latest epoch, and is not part of a former
-    /// leader's uncommitted tail.
+    /// A disk's entry at this LSN differs from the corresponding entry in the log that has the latest epoch. The entry
+    /// is not part of a former leader's uncommitted tail.
     #[error("forked: lane {lane}, LSN {lsn}, on {reader}")]
     Forked { lane: u32, lsn: u64, reader: Reader },
-    /// The record was acknowledged as durable on a quorum, but was found on fewer disks than a quorum.
+    /// The record was acknowledged as durable on a quorum, but the disks that hold it do not form a quorum.
     #[error("too few copies: {id} at {location} is on {copies} disks")]
     TooFewCopies { id: RecordId, location: Location, copies: u64 },
 }

@@ -13,13 +13,13 @@ use super::{
 const QUORUM: u64 = 2;
 
 impl History {
-    /// Called when a reader gives up. The records that the reader did not get then count as unread rather than lost.
+    /// Called when a reader gives up. Any records that the reader missed will count as unread rather than lost.
     pub fn on_read_failed(&mut self, reason: String) {
         self.result.unread.push(reason);
     }
 
-    /// Checks the run. `partitions` lists the partitions that must have been read to the end, and is empty in streaming
-    /// mode.
+    /// Checks the run. `partitions` lists the partitions that must have been read to the end. The list is empty in
+    /// streaming mode.
     pub fn check(mut self, partitions: &[Partition]) -> CheckResult {
         let last = self.readings.iter().position(|reading| reading.reader == Reader::Last);
         let last = last.map(|at| self.readings.remove(at));
@@ -147,7 +147,7 @@ impl History {
         }
     }
 
-    /// Compares the reply for a record with the records that were read.
+    /// Compares a record's reply with the records that were read.
     fn check_sent(&mut self, id: RecordId, stream: Stream, sent: &Sent, is_complete: bool) {
         let result = &mut self.result;
         let is_planned = self.planned.contains(&sent.at);
@@ -290,8 +290,8 @@ impl History {
         }
     }
 
-    /// Checks that every record acknowledged as durable on a quorum is on a quorum of disks. Does nothing unless three
-    /// disks were read.
+    /// Checks that a quorum of disks holds every record that was acknowledged as durable on a quorum. Does nothing
+    /// unless three disks were read.
     fn check_copies(&mut self, readings: &[Reading]) {
         let is_disk = |reading: &&Reading| matches!(reading.reader, Reader::Disk(_));
         let disks: Vec<&Reading> = readings.iter().filter(is_disk).collect();

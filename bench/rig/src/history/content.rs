@@ -70,7 +70,7 @@ impl Content {
         })
     }
 
-    /// Writes a record's value, of at least [`HEAD_BYTES`], and returns its key.
+    /// Writes a record's value, and returns the record's key. The value is at least [`HEAD_BYTES`] long.
     pub fn write(&self, id: RecordId, bytes: usize, value: &mut Vec<u8>) -> Option<[u8; 16]> {
         assert!(bytes >= HEAD_BYTES);
         value.resize(bytes, 0);

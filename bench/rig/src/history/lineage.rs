@@ -1,5 +1,5 @@
-//! Compares the logs of each lane's replicas, to separate the entries that they have in common from the uncommitted
-//! tails of former leaders.
+//! Compares the logs of each lane's replicas. The comparison separates the shared entries from the uncommitted tails of
+//! former leaders.
 //!
 //! An entry is identified by LSN and epoch. The reference log is the one whose last entry has the highest epoch, with
 //! ties broken by the highest LSN. The leader of that epoch was elected by a quorum, so the reference contains
@@ -78,7 +78,7 @@ fn last(log: &&Log) -> Option<(u64, u64)> {
     log.last_key_value().map(|(lsn, entry)| (entry.epoch, *lsn))
 }
 
-/// LSNs whose epoch is lower than the previous entry's. Epochs must never decrease.
+/// The LSNs of the entries whose epoch is lower than the previous entry's. Epochs must never decrease.
 fn falling_epochs(log: &Log) -> impl Iterator<Item = u64> {
     let pairs = log.iter().zip(log.iter().skip(1));
     pairs.filter(|((_, one), (_, next))| next.epoch < one.epoch).map(|(_, (lsn, _))| *lsn)
@@ -129,8 +129,8 @@ mod tests {
         (0..).zip(epochs).map(entry).collect()
     }
 
-    /// Returns the number of records left on each disk, the number of records in uncommitted tails, and the forks as
-    /// (broker, LSN).
+    /// Returns three things: the number of records left on each disk, the number of records in uncommitted tails, and
+    /// the forks as (broker, LSN) pairs.
     fn outcome(logs: [Log; 3]) -> (Vec<u64>, u64, Vec<(u32, u64)>) {
         let disk = |(broker, log)| Disk { broker, lanes: BTreeMap::from([(LANE, log)]) };
         let compared = compare(&(1..).zip(logs).map(disk).collect::<Vec<_>>());

@@ -8,8 +8,8 @@
 //! - **Afterwards**, for runs with faults: everything is kept in memory. At the end all partitions are read again
 //!   through their leaders, and then from the disks of the stopped brokers. [`History::check`] compares all of it.
 //!
-//! Times are nanoseconds since the run began. This module has no clock, no sockets and no files. The rules are in
-//! `check.rs`, the comparison of the replicas' logs in `lineage.rs`.
+//! Times are nanoseconds since the run began. This module has no clock, no sockets and no files. `check.rs` contains
+//! the rules, and `lineage.rs` compares the replicas' logs.
 
 mod anomaly;
 mod check;
@@ -28,7 +28,8 @@ use corelog_protocol::Durability;
 pub use lineage::{Disk, Entry, Log};
 pub use result::CheckResult;
 
-/// A partition, as the topic's number within the run and the partition's number within the topic.
+/// Identifies a partition by two numbers: the topic's number within the run, and the partition's number within the
+/// topic.
 pub type Partition = (u32, u32);
 
 /// The records that one producer sends to one topic, in order.
@@ -40,7 +41,7 @@ pub struct Stream {
     pub level: Durability,
 }
 
-/// The sent, acknowledged and read records of a run.
+/// The records that were sent, acknowledged and read during a run.
 pub struct History {
     streams: Vec<Sends>,
     content: Content,
@@ -49,7 +50,7 @@ pub struct History {
     is_streaming: bool,
     /// Progress of the authoritative reader: the consumer in streaming mode, and otherwise the final reader.
     progress: BTreeMap<Partition, Progress>,
-    /// The partition that each key of each topic was found in.
+    /// Maps a topic and key to the partition in which the key was found.
     key_homes: BTreeMap<(u32, [u8; 16]), u32>,
     /// Records sent during this period were exposed only to planned operations.
     planned: Range<u64>,
@@ -88,7 +89,7 @@ struct Sent {
 /// The outcome of a record, as the producer knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reply {
-    /// The record was acknowledged. There is no offset at level `none`, and some other brokers never report one.
+    /// The record was acknowledged. The offset is `None` at level `none`, and on brokers that never report offsets.
     Acknowledged { partition: u32, offset: Option<u64> },
     /// Definite failure: the record must never become visible.
     Refused,
@@ -102,11 +103,11 @@ struct Progress {
     next: u64,
     /// The highest sequence number so far in each stream.
     newest: BTreeMap<u32, u64>,
-    /// Among the records read so far, the one that was sent last, with its send time.
+    /// The most recently sent record among those read so far, together with its send time.
     latest: Option<(u64, RecordId, Location)>,
 }
 
-/// Records that were read together, all of one partition.
+/// Records from one partition that were read together.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReadBatch {
     pub base: u64,
@@ -151,7 +152,7 @@ impl Reading {
         self.partitions.values().flatten().map(|batch| batch.records.len() as u64).sum()
     }
 
-    /// Whether every partition was read to its high watermark.
+    /// Whether every partition was read up to its high watermark.
     pub fn is_complete(&self, partitions: &[Partition]) -> bool {
         let is_read = |at| self.ends.get(at).is_some_and(|end| self.next_offset(*at) >= *end);
         partitions.iter().all(is_read)
@@ -245,8 +246,8 @@ impl History {
         self.result.in_tails += compared.in_tails;
     }
 
-    /// Declares that only planned operations took place during this period. Such operations must not cause an error or
-    /// lose an acknowledged record, at any durability level.
+    /// Declares that only planned operations took place during this period. Whatever the durability level, such
+    /// operations must neither cause an error nor lose an acknowledged record.
     pub fn expect_no_loss(&mut self, planned: Range<u64>) {
         self.planned = planned;
     }
@@ -265,7 +266,8 @@ impl History {
         self.result.anomalies_found()
     }
 
-    /// Returns the partition, due time and acknowledgment time of each record acknowledged at a level.
+    /// For each record that was acknowledged at the given level, returns the partition, the due time and the
+    /// acknowledgment time.
     pub fn acknowledgments(
         &self,
         level: Durability,
@@ -289,7 +291,7 @@ impl History {
         times
     }
 
-    /// Whether the partition has acknowledged a record of this level that was sent at `since` or later.
+    /// Whether the partition has acknowledged a record that was sent at this level at `since` or later.
     pub fn has_acknowledged(&self, partition: Partition, level: Durability, since: u64) -> bool {
         let is_such =
             |sends: &&Sends| sends.stream.topic == partition.0 && sends.stream.level == level;

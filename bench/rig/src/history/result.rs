@@ -15,7 +15,7 @@ pub struct Counts {
     pub refused: u64,
     /// Neither acknowledged nor refused.
     pub unknown: u64,
-    /// Records of unknown outcome that were read.
+    /// Records that were read although their outcome is unknown.
     pub unknown_found: u64,
     /// Records that are missing, but were acknowledged at a level that need not survive a fault.
     pub lost: u64,
@@ -29,12 +29,12 @@ pub struct CheckResult {
     pub held: u64,
     /// Records that the consumer read during a run that is checked afterwards.
     pub consumed: u64,
-    /// Disks that were read, and the records on them.
+    /// Number of disks that were read, and number of records on them.
     pub disks: u64,
     pub on_disks: u64,
-    /// Records that the brokers hold and a disk lacks, summed over all disks.
+    /// Number of records that the brokers hold but that are missing from a disk, summed over all disks.
     pub missing_on_disks: u64,
-    /// Records in the uncommitted tails of former leaders that have not yet rejoined as followers.
+    /// Records in the uncommitted tails of former leaders. These brokers have not yet rejoined as followers.
     pub in_tails: u64,
     /// Partitions and disks that could not be read. Losses are reported only if this is empty.
     pub unread: Vec<String>,
@@ -79,7 +79,7 @@ impl CheckResult {
         self.found.values().sum()
     }
 
-    /// Whether everything was read and no anomaly was found.
+    /// Whether everything was read and the check found no anomalies.
     pub fn is_clean(&self) -> bool {
         self.found.is_empty() && self.unread.is_empty()
     }

@@ -41,7 +41,7 @@ impl Admin {
         self.ask(&request, FrameKind::TopicDeleteReply).map(drop)
     }
 
-    /// A topic's partitions with their leaders, and the brokers.
+    /// Returns a topic's partitions, their leaders, and the list of brokers.
     pub fn describe_topic(&mut self, name: &str) -> Result<TopicInfo> {
         let request = TopicDescribe { name: name.to_owned() };
         let control = self.ask(&request, FrameKind::TopicDescribeReply)?;

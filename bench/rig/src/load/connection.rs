@@ -13,8 +13,8 @@ use super::wire::Ack;
 use super::{Target, wire};
 use crate::os::{Epoll, unless_blocked};
 
-/// Frames up to this size are copied into one buffer, so that one system call sends many. Larger ones are sent without
-/// a copy.
+/// Frames up to this size are copied into one buffer, so that one system call can send many of them. Larger frames are
+/// sent without being copied.
 const SMALL_FRAME_BYTES_MAX: usize = 4096;
 
 pub struct Connection {
@@ -25,7 +25,8 @@ pub struct Connection {
     /// Small frames to send, starting at `small_sent`.
     small: Vec<u8>,
     small_sent: usize,
-    /// Correlation ids of the large frames to send, and how many bytes of the first one have been sent.
+    /// The correlation ids of the large frames that are waiting to be sent. The next field counts the bytes of the
+    /// first frame that have been sent.
     large: VecDeque<u64>,
     large_sent: usize,
     /// The due time of each outstanding request. The first one has the correlation id `oldest`.

@@ -1,5 +1,5 @@
 //! The bare loop: one thread that sends pre-encoded frames over raw sockets and only counts the responses. It generates
-//! the load for the baseline, and for checks that need a cheap load on the brokers while they inject faults.
+//! the load for the baseline, and for checks that need to keep the brokers busy at little cost while injecting faults.
 //!
 //! Start at [`run`], which sends a [`Shape`] of load to a [`Target`]. To verify every record, use the [run](crate::run)
 //! module instead.
@@ -35,8 +35,9 @@ pub struct Shape {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Pace {
-    /// Closed loop: each connection has this many batches in flight. Good for measuring throughput, and the latency of
-    /// one batch at a time. It underestimates tail latency, because a slow response delays the next request.
+    /// Closed loop: each connection has this many batches in flight. This mode is good for measuring throughput, and
+    /// for measuring latency with one batch in flight. It underestimates tail latency, because a slow response delays
+    /// the next request.
     InFlight(usize),
     /// Open loop: batches per second across all connections. Each batch is sent at its scheduled time, and latency is
     /// measured from that time.
@@ -75,12 +76,13 @@ pub struct Target {
     pub shard: ShardId,
     /// Connection `n` writes to the partition at index `n % partitions.len()`.
     pub partitions: Vec<PartitionId>,
-    /// The durability level. It must not be `none`, which has no responses.
+    /// The durability level. It must not be `none`, because the broker sends no responses at that level.
     pub level: Durability,
 }
 
 impl Target {
-    /// Creates a topic, and finds the broker that leads it. `addresses` lists a standalone broker or a whole cluster.
+    /// Creates a topic, and finds the broker that leads it. `addresses` holds the address of a standalone broker, or
+    /// the addresses of a whole cluster.
     pub fn create(
         addresses: &[SocketAddr],
         topic: &str,
@@ -92,8 +94,8 @@ impl Target {
         loop {
             for &address in addresses {
                 let mut admin = Admin::connect(address)?;
-                // Creation fails until the brokers have formed a cluster, and also once the topic exists. So keep the
-                // error for later, and check whether the topic can be described.
+                // Creation fails until the brokers have formed a cluster, but it also fails once the topic exists. So
+                // keep the error for later, and check whether the topic can be described.
                 refused = admin.create_topic(topic, partitions).err().or(refused);
                 let Ok(info) = admin.describe_topic(topic) else { continue };
                 let Some(first) = info.places.first() else { continue };
@@ -131,7 +133,7 @@ pub struct Outcome {
     pub value_bytes: u64,
     pub seconds: f64,
     pub latencies: Latencies,
-    /// Acknowledged batches, including those of the warm-up and after the end.
+    /// Number of acknowledged batches, including those acknowledged during the warm-up or after the measured period.
     pub batches_in_all: u64,
 }
 

@@ -1,7 +1,8 @@
-//! A scenario's noisy neighbour: another application that loads every shard outside the pools and is not measured.
+//! A scenario's noisy neighbour: a second application that puts load on every shard outside the pools. Its own
+//! performance is not measured.
 //!
-//! It writes records at a fixed rate, and creates extra work with offset lookups, which need no disk I/O and cost the
-//! broker more than the client.
+//! It writes records at a fixed rate, and creates extra work by looking up offsets. A lookup needs no disk I/O, and
+//! costs the broker more than it costs the client.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -37,9 +38,9 @@ const PAUSE: Duration = Duration::from_millis(1);
 /// Where the noisy neighbour runs.
 pub struct Site<'a> {
     pub address: SocketAddr,
-    /// Name of the topic that the neighbour creates, and deletes after the run.
+    /// Name of the neighbour's topic. The neighbour creates the topic, and deletes it after the run.
     pub topic: &'a str,
-    /// Cores of the neighbour's clients.
+    /// The cores on which the neighbour's clients run.
     pub cores: &'a [usize],
 }
 
@@ -52,8 +53,8 @@ struct Running<'a> {
     is_stopped: AtomicBool,
 }
 
-/// Runs the noisy neighbour for as long as `measure` takes. Fails if the neighbour fails, because the results would
-/// then look too good.
+/// Runs the noisy neighbour until `measure` returns. Fails if the neighbour fails, because the results would then look
+/// too good.
 pub fn during<T>(
     neighbour: Neighbour,
     site: &Site<'_>,

@@ -30,7 +30,7 @@ pub struct Ack {
     pub level: Durability,
 }
 
-/// A complete frame, whose header and control part have valid checksums.
+/// A complete frame. The checksums of its header and its control part are valid.
 pub struct Frame<'a> {
     pub kind: FrameKind,
     pub correlation: u64,
@@ -122,8 +122,8 @@ pub fn frame(bytes: &[u8]) -> Result<Option<Frame<'_>>, FrameError> {
     }))
 }
 
-/// Parses the acknowledgment at the start of `bytes`, and returns it with its length, or `None` if it is incomplete.
-/// Fails if the broker rejected the request.
+/// Parses the acknowledgment at the start of `bytes`, and returns it together with its length. Returns `None` if the
+/// acknowledgment is incomplete. Fails if the broker rejected the request.
 pub fn reply(bytes: &[u8]) -> Result<Option<(Ack, usize)>> {
     let Some(frame) = frame(bytes)? else { return Ok(None) };
     let level = match frame.kind {
@@ -148,7 +148,7 @@ impl From<&ErrorReply> for Refusal {
     }
 }
 
-/// Whether a broker rejected a request because it is still starting.
+/// Whether the broker rejected a request because the broker is still starting.
 pub fn is_recovering(error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(|refusal: &Refusal| refusal.code == ErrorCode::Recovering)
 }

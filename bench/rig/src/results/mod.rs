@@ -36,7 +36,7 @@ pub struct Results {
     warm_up: u64,
     pub series: Series,
     pub totals: Totals,
-    /// Latency stages for each core that acknowledged records.
+    /// Latency stages, for each core that acknowledged records.
     pub stages: BTreeMap<u32, ShardStages>,
 }
 
@@ -45,7 +45,7 @@ pub struct Results {
 pub struct Samples {
     pub series: Series,
     pub totals: Totals,
-    /// Latency stages for each core that acknowledged records, with the core's name.
+    /// For each core that acknowledged records, the core's name and its latency stages.
     pub stages: Vec<(String, ShardStages)>,
 }
 
@@ -95,8 +95,8 @@ impl Results {
         }
     }
 
-    /// Called for a record that was due but still unsent when the run ended at `at`. Its response time is at least the
-    /// time since it was due.
+    /// Called for a record that was due but still unsent when the run ended at `at`. The record's response time is at
+    /// least as long as the record was overdue.
     pub fn on_unsent(&mut self, due: u64, at: u64) {
         self.series.at(due).due += 1;
         if due >= self.warm_up {
@@ -169,7 +169,7 @@ impl Results {
 }
 
 impl Samples {
-    /// Merges in another run of the same scenario with the same start time.
+    /// Merges in the samples of another run that has the same scenario and start time.
     pub fn add(&mut self, other: Self) {
         self.series.add(&other.series);
         self.totals.add(other.totals);

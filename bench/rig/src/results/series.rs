@@ -1,5 +1,5 @@
-//! A run's results as a time series with equal intervals. A latency belongs to the interval in which its record was
-//! due, so that an outage shows up where it began. An acknowledgment is counted when it arrives.
+//! A run's results, as a time series with equal intervals. A latency belongs to the interval in which its record was
+//! due, so that an outage shows up where it began. An acknowledgment belongs to the interval in which it arrives.
 
 use std::ops::Range;
 
@@ -32,7 +32,7 @@ pub struct Interval {
     pub end_to_end: Histogram<u64>,
 }
 
-/// Records beyond this many intervals are counted in the last one.
+/// Maximum number of intervals. Any later records are counted in the last interval.
 const INTERVALS_MAX: usize = 4_000;
 
 impl Series {

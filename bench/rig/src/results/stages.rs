@@ -1,11 +1,12 @@
-//! The stages of service time, as the broker reports them, for the records that one core acknowledged.
+//! The stages of service time for the records that one core acknowledged. The broker reports these stages.
 
 use corelog_protocol::produce::StageTimes;
 
 use crate::latency::Latencies;
 
-/// The stages in the order in which a record passes through them. The last one is the remainder of the service time:
-/// client, network, and the wait until the broker reads its socket. A stalled broker cannot measure that wait.
+/// The stages, in the order in which a record passes through them. The last stage is the remainder of the service time:
+/// the time in the client, the time on the network, and the wait until the broker reads its socket. A stalled broker
+/// cannot measure that wait.
 pub const STAGES: [&str; 9] =
     ["socket", "queue", "append", "write", "flush", "replicate", "quorum", "reply", "outside"];
 

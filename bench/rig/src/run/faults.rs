@@ -13,7 +13,7 @@ use crate::drivers::Driver;
 use crate::faults::{Fault, Injector};
 use crate::scenario::FaultKind;
 
-/// Injects the faults at their scheduled times, as many as fit into the run. Returns the brokers' resource usage.
+/// Injects each fault at its scheduled time, for as long as the run lasts. Returns the brokers' resource usage.
 pub fn inflict(
     run: &Run<'_>,
     driver: &dyn Driver,
@@ -67,7 +67,7 @@ pub fn inflict(
     Ok(meter.finish(run, brokers))
 }
 
-/// Index of the broker that leads the first partition, or of the first broker if there is no leader.
+/// Index of the broker that leads the first partition. If there is no leader, returns the index of the first broker.
 fn leader(driver: &dyn Driver, brokers: &Brokers) -> Result<usize> {
     Ok(driver.leader()?.and_then(|leader| brokers.index_of(leader)).unwrap_or(0))
 }

@@ -1,4 +1,5 @@
-//! Monitors the machine during a run, to detect whether it was noisy and whether the bench itself was the bottleneck.
+//! Monitors the machine during a run, to detect whether the machine was noisy and whether the bench itself was the
+//! bottleneck.
 
 use std::time::Instant;
 
@@ -27,7 +28,7 @@ pub struct Machine {
     pub others_percent: Option<f64>,
     /// CPU time of the bench, as a share of the cores that it may use.
     pub bench_percent: f64,
-    /// CPU time of the bench's busiest thread, as a share of one core. 0 if senders spin.
+    /// CPU time of the bench's busiest thread, as a share of one core. The value is 0 if the senders spin.
     pub busiest_thread_percent: f64,
     pub load: f64,
     pub jitter_p99_ns: u64,
@@ -35,8 +36,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Measures from the first record until shortly before sending ends, while all threads of the run still exist.
-    /// `broker_seconds` returns the brokers' CPU time so far, if the bench started them.
+    /// Measures from the first record until shortly before sending ends, so that all of the run's threads still exist
+    /// at the end. `broker_seconds` returns the brokers' CPU time so far, if the bench started the brokers.
     pub(super) fn watch(run: &Run<'_>, broker_seconds: impl Fn() -> Option<f64>) -> Self {
         run.await_start();
         let begin = Instant::now();

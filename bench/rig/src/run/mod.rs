@@ -1,4 +1,5 @@
-//! A single run. Several threads send on a schedule, the same number read and verify, and one records the results.
+//! A single run. Several threads send records on a schedule, an equal number of threads read and verify them, and one
+//! thread collects the results.
 //!
 //! The threads communicate through mailboxes that are drained every few milliseconds, so that neither a sender nor a
 //! client waits for the results thread. Meanwhile, the caller's thread is free to act on the brokers.
@@ -57,7 +58,7 @@ pub struct Run<'a> {
     results: Mutex<Results>,
     outboxes: Vec<Outbox>,
     read: Mailbox<(Partition, ReadBatch)>,
-    /// Records that were never sent: when they were due, and when the sender gave up.
+    /// For each record that was never sent, the time at which it was due and the time at which the sender gave up.
     unsent: Mailbox<(u64, u64)>,
     read_errors: Mailbox<anyhow::Error>,
     /// Number of records from `read` that have been added to the results.
@@ -129,7 +130,7 @@ impl Run<'_> {
     }
 }
 
-/// A run whose topics have been created and discovered by its clients.
+/// A run whose topics have been created, and whose clients have discovered those topics.
 pub struct Prepared<'a> {
     run: Run<'a>,
     driver: &'a dyn Driver,
@@ -213,8 +214,8 @@ impl<'a> Prepared<'a> {
         Ok(Self { run, driver, producers, consumers, catch_up, fan_out })
     }
 
-    /// Sends, reads and verifies while `meanwhile` runs on this thread, and continues until every record has had a
-    /// response and been read. An unbounded schedule stops when `meanwhile` returns.
+    /// Sends, reads and verifies records while `meanwhile` runs on this thread. The run then continues until every
+    /// record has received a response and has been read. An unbounded schedule stops when `meanwhile` returns.
     pub fn run<T>(
         self,
         progress: Progress,
@@ -299,7 +300,7 @@ impl Drop for EndOnDrop<'_> {
     }
 }
 
-/// Drains the mailboxes into the results until the results are complete, or nothing has changed for
+/// Drains the mailboxes into the results. Stops when the results are complete, or when nothing has changed for
 /// [`ANSWER_TIME_MAX`].
 fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()> {
     let mut meter = (progress == Progress::Shown).then(|| Meter::new(run.scenario));
@@ -309,8 +310,8 @@ fn collect(run: &Run<'_>, progress: Progress, driver: &dyn Driver) -> Result<()>
     let mut in_order = reading::InOrder::default();
     loop {
         let is_last = run.has_reached(Phase::Draining);
-        // Drain the reads before the sends, but record them after the sends. That way, the send of every record that
-        // was read has already been recorded.
+        // Drain the reads before the sends, but add the reads to the results after the sends. That way, a record's send
+        // is always added before its read.
         run.read.take(&mut read);
         for outbox in &run.outboxes {
             outbox.deliveries.take(&mut delivered);
@@ -370,8 +371,9 @@ pub struct Measured {
     pub catch_up: Vec<CatchUp>,
     pub fan_out: Vec<CatchUp>,
     pub backlog: Option<CatchUp>,
-    /// Bytes that the brokers read from disk, per value byte delivered to all readers. With a backlog, only the backlog
-    /// read counts. `None` if a process is unknown or was killed during the run.
+    /// Bytes that the brokers read from disk, divided by the value bytes that all readers received. If the scenario has
+    /// a backlog, only the reading of the backlog is counted. `None` if a process is unknown or was killed during the
+    /// run.
     pub disk_read_per_byte: Option<f64>,
     pub conditions: Machine,
     /// Start of the run, in seconds since the Unix epoch.
@@ -396,7 +398,7 @@ impl Measured {
         self.checked.is_clean() && self.further_readers().all(CatchUp::is_clean)
     }
 
-    /// Whether no record was rejected or left without a response.
+    /// Whether every record was acknowledged, with no rejections and no missing responses.
     pub fn is_all_acknowledged(&self) -> bool {
         let counts = self.checked.total();
         counts.refused + counts.unknown == 0
@@ -408,7 +410,7 @@ impl Measured {
     }
 }
 
-/// Runs a scenario with its faults on new topics.
+/// Creates new topics, and runs a scenario on them, including the scenario's faults.
 pub fn measure(
     scenario: &Scenario,
     driver: &dyn Driver,
@@ -430,9 +432,9 @@ pub fn measure(
     let has_fault = |kind| scenario.faults.iter().any(|fault| fault.what == kind);
     let is_killed = has_fault(FaultKind::Kill);
 
-    // The CPU time of other programs is the total minus that of our own processes, so it can be computed only if those
-    // processes stay the same throughout the run. It is not computed for brokers that the bench did not start, because
-    // the kernel's writeback of their page cache would be counted as noise.
+    // The CPU time of other programs is the total CPU time minus that of our own processes. It can therefore be
+    // computed only if our processes stay the same throughout the run. It is not computed if the bench did not start
+    // the brokers, because the kernel's writeback of their page cache would count as noise.
     let is_fixed = processes.started().is_some() && !is_killed && !has_fault(FaultKind::Join);
     let ids = processes.ids().filter(|_| is_fixed);
     let broker_seconds = || Some(ids.as_ref()?.iter().copied().map(os::cpu_seconds_of).sum());
@@ -456,7 +458,8 @@ pub fn measure(
             })
         })?;
 
-    // A consumer that never worked indicates a setup error, whereas a later failure is part of the result.
+    // If the consumer never worked, the setup is wrong. If the consumer failed later, that failure is part of the
+    // result.
     if let Some(error) = finished.read_errors.first() {
         ensure!(finished.read_count > 0, "{error}");
         finished.results.history.on_read_failed(error.to_string());

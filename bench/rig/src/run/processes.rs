@@ -64,8 +64,8 @@ impl Processes<'_> {
     }
 }
 
-/// Restarts the brokers and waits until all partitions are served again, so that no reader's time includes the
-/// recovery.
+/// Restarts the brokers and waits until all partitions are served again, so that the recovery does not count toward any
+/// reader's time.
 fn restart(brokers: &mut Brokers, plan: &TopicPlan) -> Result<()> {
     let failures = brokers.stop_all()?;
     ensure!(failures.is_empty(), "{}", failures.join("; "));
@@ -84,7 +84,8 @@ fn restart(brokers: &mut Brokers, plan: &TopicPlan) -> Result<()> {
     Ok(())
 }
 
-/// Removes the open files of a process from the page cache. Kafka keeps all its segments open.
+/// Evicts a process's open files from the page cache. This covers all of Kafka's segments, because Kafka keeps them
+/// open.
 fn evict_open_files(process: u32) -> Result<()> {
     // The kernel evicts only clean pages.
     rustix::fs::sync();

@@ -10,7 +10,7 @@ use crate::report::thousands;
 use crate::results::Results;
 use crate::scenario::Scenario;
 
-/// Whether a run shows its progress. Each update costs every broker a request.
+/// Whether a run shows its progress. Each update sends a request to every broker.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Progress {
     Shown,
@@ -24,7 +24,7 @@ pub struct Meter<'a> {
     scenario: &'a Scenario,
     /// The progress bar. It is hidden if there is no terminal, and cleared on drop.
     bar: ProgressBar,
-    /// Time of the last update, and the work done by the broker's cores up to then.
+    /// The time of the last update, and the work that the broker's cores had done by then.
     last: Instant,
     before: Vec<ShardWork>,
 }
@@ -46,7 +46,7 @@ impl<'a> Meter<'a> {
         self.last = Instant::now();
         let length = results.series.length();
         let complete = results.series.intervals().take((now / length) as usize);
-        // Responses may be late, so use the last complete interval that has any.
+        // Responses may be late, so use the last complete interval that contains a response.
         let Some(interval) = complete.filter(|it| !it.service.is_empty()).last() else { return };
         let mut line = thousands(results.series.rate_before(now)) + "/s";
         if self.scenario.schedule.is_open() {

@@ -160,7 +160,7 @@ impl<'a> Pass<'a> {
         Ok(self.found.records - before)
     }
 
-    /// Reads until the pass has `wanted` records, or none has arrived for [`ANSWER_TIME_MAX`].
+    /// Reads until the pass has counted `wanted` records, or until no record has arrived for [`ANSWER_TIME_MAX`].
     fn read_to_end(
         mut self,
         reader: &mut dyn Reader,
@@ -184,7 +184,8 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// Runs a catch-up reader. It reads as many records as had been acknowledged when it started, or until the run is over.
+/// Runs a catch-up reader. The reader's target is the number of records that had been acknowledged when it started. It
+/// stops at that target, or when the run is over.
 pub fn catch_up(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
     if !run.lasts_until(run.scenario.readers.catch_up_at_seconds) {
         return Ok(CatchUp::default());
@@ -212,7 +213,7 @@ pub fn follow(run: &Run<'_>, mut reader: Box<dyn Reader>) -> Result<CatchUp> {
     pass.read_to_end(&mut *reader, run.read_count.load(Ordering::SeqCst), 0)
 }
 
-/// Reads the `wanted` records of a finished run with a new client.
+/// Uses a new client to read the `wanted` records of a finished run.
 pub fn backlog(
     driver: &dyn Driver,
     plan: &TopicPlan,

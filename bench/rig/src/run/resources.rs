@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Run;
 use crate::brokers::Brokers;
 
-/// Shorter runs show no trend, so they are not sampled, which avoids disturbing them.
+/// Runs shorter than this are not sampled, because they show no trend and sampling would disturb them.
 const SECONDS_MIN: f64 = 60.0;
 /// Number of periods that the report divides a run into.
 const PERIODS: f64 = 6.0;

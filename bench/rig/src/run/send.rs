@@ -13,13 +13,13 @@ use crate::mailbox::Mailbox;
 use crate::os;
 use crate::schedule::{Plan, Schedule};
 
-/// How many records the sender sends before checking whether the run has ended.
+/// How many records the sender sends between two checks for the end of the run.
 const BURST_MAX: u32 = 256;
 
-/// How long after the end of a run overdue records are still sent. The rest count as unsent.
+/// After a run ends, overdue records are still sent for this long. Any that remain count as unsent.
 const GRACE_MAX: Duration = Duration::from_secs(10);
 
-/// One thread's sends and responses. Each thread has its own, so that threads share no lock.
+/// One thread's sends and responses. Each thread has its own outbox, so that the threads share no lock.
 pub struct Outbox {
     pub deliveries: Arc<Deliveries>,
     pub sent: Mailbox<Sent>,
@@ -70,7 +70,7 @@ struct Sender<'a> {
     producers: Vec<ProducerState>,
     /// Number of records sent so far.
     count: u64,
-    /// Index of the producer of the next record.
+    /// Index of the producer that will send the next record.
     turn: usize,
     value: Vec<u8>,
 }
@@ -88,7 +88,7 @@ impl<'a> Sender<'a> {
         let records = &run.scenario.records;
         let topics = run.scenario.topics.count;
 
-        // Each producer cycles through all topics, starting at a different one.
+        // Each producer cycles through all topics, and each starts at a different topic.
         let producers =
             share_of(records.producers, thread, records.threads).map(|number| ProducerState {
                 number,
@@ -126,8 +126,8 @@ impl<'a> Sender<'a> {
                 break;
             }
             if now > give_up_at {
-                // Count the remaining records as unsent. If the schedule far exceeds the broker's rate, there are so
-                // many that Ctrl-C must be able to cut this loop short.
+                // Count the remaining records as unsent. If the scheduled rate far exceeds the broker's rate, this loop
+                // takes a long time, so Ctrl-C must be able to stop it.
                 for due in next.into_iter().chain(schedule) {
                     if self.run.interrupt.is_raised() {
                         break;

@@ -1,5 +1,5 @@
-//! The work done by each core during a run. A broker's counters are lost when its process exits, so they are also read
-//! before a kill.
+//! The work that each core does during a run. A broker's counters are lost when its process exits, so they are also
+//! read before the broker is killed.
 
 use crate::drivers::ShardWork;
 
@@ -15,7 +15,7 @@ impl WorkMeter {
     }
 
     /// Adds the work done since the previous reading. If a core was missing from the previous reading, its counters are
-    /// taken to have started from 0.
+    /// assumed to have started from 0.
     pub fn add(&mut self, counters: Vec<ShardWork>) {
         for work in super::since(&counters, &self.counters) {
             match self.sums.iter_mut().find(|sum| sum.name == work.name) {

@@ -1,5 +1,6 @@
-//! Draws stored `beside-kafka` results as one SVG file, with a panel for each load and a description of the machine
-//! below. If the first loads differ only in their rate, they share two panels that plot latency against load.
+//! Draws stored `beside-kafka` results as one SVG file. Each load has a panel, and a description of the machine appears
+//! below the panels. If the first loads differ only in their rate, they share two panels that plot latency against
+//! load.
 //!
 //! The panels in a row share one set of side labels. The image paints its own light or dark background, so that it is
 //! legible on either kind of page.
@@ -19,8 +20,8 @@ use crate::harness::page::escape;
 
 #[derive(Args, Debug)]
 pub struct Arguments {
-    /// Result folders, all from one machine. If the first ones differ only in rate, in increasing order, they are drawn
-    /// as lines
+    /// Result folders, all from one machine. If the first results differ only in rate and are in increasing order, they
+    /// are drawn as lines
     #[arg(required = true)]
     results: Vec<PathBuf>,
     /// Output file for the chart
@@ -33,7 +34,7 @@ const PANELS_PER_ROW: usize = 2;
 /// All lengths are in pixels.
 const WIDTH: u32 = 800;
 const MARGIN: u32 = 14;
-/// Left edge of the panels, which leaves space for the side labels.
+/// Left edge of the panels. The side labels go to the left of it.
 const PANELS_LEFT: f64 = 176.0;
 const PANEL_WIDTH: f64 = 310.0;
 /// Space for the value label after the longest bar.
@@ -48,8 +49,8 @@ const GRID_HEIGHT: u32 = 170;
 const GRID_PADDING: f64 = 20.0;
 /// Offset between the lines of two sides, so that their ranges do not hide each other.
 const SIDE_SHIFT: f64 = 2.5;
-/// The range drawn for a bar is clipped at this multiple of the longest bar, so that one outlier round does not shrink
-/// all bars.
+/// The range drawn for a bar is clipped at this multiple of the longest bar's length, so that one outlier round does
+/// not shrink all bars.
 const RANGE_FACTOR_MAX: f64 = 1.3;
 
 /// Maximum characters per line in the notes.
@@ -84,7 +85,7 @@ text { font-family: system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; font-si
 }
 ";
 
-/// The classes that give a side its color.
+/// The CSS classes that set a side's color.
 fn class_of(side: &str) -> &'static str {
     match side {
         super::NATIVE_PORT => "native",
@@ -141,8 +142,8 @@ const fn latency(name: &'static str, of: fn(&Round, usize) -> Option<f64>) -> Fi
     Figure { name, is_lower_better: true, of, show: |nanos| show(nanos as u64) }
 }
 
-/// Returns the metrics to draw for a report. They depend on the kind of load, because an open loop has a fixed rate and
-/// a closed loop has no response time.
+/// Returns the metrics to draw for a report. They depend on the kind of load, because the rate is fixed in an open
+/// loop, and response time is not measured in a closed loop.
 fn figures_of(report: &Report) -> &'static [Figure] {
     let scenario = &report.scenario;
     if scenario.readers.backlog {
@@ -313,7 +314,7 @@ impl Picture {
     }
 
     fn add_panels(&mut self, row: &[Report]) {
-        // Only a durable load includes Kafka with fsync, so the loads in a row may have different sides.
+        // Kafka with fsync is measured only for a durable load, so the loads in a row may have different sides.
         let mut sides: Vec<&str> = Vec::new();
         for side in row.iter().flat_map(|report| &report.sides) {
             if !sides.contains(&side.name.as_str()) {
@@ -378,7 +379,7 @@ impl Picture {
         }
     }
 
-    /// Adds the method and the machine. The report of each load has the details.
+    /// Adds notes on the method and the machine. Each load's own report has the details.
     fn add_notes(&mut self, reports: &[Report]) {
         let sides = || reports.iter().flat_map(|report| &report.sides);
         let fewest = sides().map(|side| side.rounds.len()).min().unwrap_or(0);

@@ -34,7 +34,7 @@ const FLUSHING: &str = "Kafka, flushing";
 const REDIS: &str = "Redis Streams";
 /// Name of the bare loop, which only receives, writes, fsyncs and responds.
 const BASELINE: &str = "Baseline (bare server)";
-/// Name of the side that leaves fsync to Kafka's own settings.
+/// Name of the side on which Kafka's own settings decide when to fsync.
 const AS_CONFIGURED: &str = "Kafka, as configured";
 /// Note for a result that has neither medians nor ranges.
 const ONE_ROUND: &str = "One round only, so it is unknown how much the figures vary.";
@@ -44,8 +44,8 @@ const DELETION_TIME: Duration = Duration::from_millis(500);
 /// Additional deletion time per partition, because Kafka has a folder for each partition.
 const DELETION_TIME_PER_PARTITION: Duration = Duration::from_millis(2);
 
-/// Returns the label that tables and charts show for a side. The label can differ from the side's name, which
-/// identifies the side in stored results and must never change.
+/// Returns the label that tables and charts show for a side. The label can differ from the side's name. The name
+/// identifies the side in stored results, so it must never change.
 fn label(side: &str) -> &str {
     match side {
         FLUSHING => "Kafka (fsync)",
@@ -193,8 +193,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             }
             let measured = session.measure_and_delete(scenario);
             let measured = measured.with_context(|| result.name.clone())?;
-            // Wait for the cleanup, so that the next side is not slowed down by the deletion of this side's files or by
-            // their dirty pages.
+            // Wait for the cleanup. Otherwise the next side would be slowed down while this side's files are deleted or
+            // their dirty pages are written back.
             let partitions = scenario.topics.count * scenario.topics.partitions;
             std::thread::sleep(DELETION_TIME.max(DELETION_TIME_PER_PARTITION * partitions));
             rustix::fs::sync();
@@ -298,7 +298,7 @@ impl Round {
 }
 
 impl SideResult {
-    /// A metric's values from all rounds that have it, in ascending order.
+    /// A metric's values in ascending order. Rounds that lack the metric are skipped.
     fn sorted(&self, figure: impl Fn(&Round) -> Option<f64>) -> Vec<f64> {
         let mut values: Vec<f64> = self.rounds.iter().filter_map(figure).collect();
         values.sort_by(f64::total_cmp);

@@ -1,4 +1,5 @@
-//! A series of results for the same producer load at increasing rates, which the chart plots as latency against load.
+//! A series of results for the same producer load at increasing rates. The chart plots the series as latency against
+//! load.
 
 use corelog_rig::latency::{Quantiles, median};
 use corelog_rig::report::thousands;
@@ -14,7 +15,7 @@ pub(super) struct Series<'a> {
     rates: Vec<f64>,
 }
 
-/// One metric of one side, at each rate at which the side was measured.
+/// One side's values for one metric, at every rate where that side was measured.
 pub(super) struct Line<'a> {
     pub side: &'a str,
     pub points: Vec<Point>,

@@ -1,5 +1,5 @@
-//! Determines whether side B is worse than side A. [`turns`] measures the sides or [`stored`] loads them, and this file
-//! judges and reports the result.
+//! Determines whether side B is worse than side A. Either [`turns`] measures the sides, or [`stored`] loads them. This
+//! file compares them and reports the result.
 
 mod stored;
 mod turns;
@@ -22,7 +22,7 @@ use super::{folder, page, results_folder};
 pub struct Arguments {
     /// A result folder, `own` (the broker linked into the bench), the path of a corelogd, or a scenario
     a: String,
-    /// The other side, in the same form as A. If omitted, the stored run A is repeated
+    /// The other side, in the same form as A. If omitted, A must be a stored run, and that run is repeated
     b: Option<String>,
     /// The metrics to judge by (default: p50, p99 and throughput)
     #[arg(long, value_enum, value_delimiter = ',')]
@@ -64,7 +64,7 @@ struct Sides {
     quiet: String,
     #[serde(rename = "is_disturbed")]
     is_noisy: bool,
-    /// Whether no record was lost, changed or rejected.
+    /// False if any record was lost, changed or rejected.
     is_clean: bool,
     /// Whether the bench was saturated, which may have hidden a difference.
     is_bench_saturated: bool,
@@ -78,8 +78,8 @@ struct Sides {
     noise: Noise,
 }
 
-/// The default thresholds: the fractions by which identical brokers can differ, for example because of where their
-/// files are on the disk.
+/// The default thresholds. Each is the fraction by which two identical brokers can differ, for example because their
+/// files are in different places on the disk.
 #[derive(Clone, Copy)]
 struct Noise {
     /// The threshold for the median and the throughput.
@@ -166,7 +166,7 @@ impl Report {
         let lines: Vec<_> =
             figures.iter().filter_map(|figure| figure.judge(&sides, arguments.threshold)).collect();
 
-        // Throughput is the only default metric that a closed loop has.
+        // Of the default metrics, only throughput is available in a closed loop.
         let needed = if arguments.by.is_empty() && !sides.is_open_loop { 1 } else { figures.len() };
         let lacks_figures = lines.len() < needed;
         let least = if lacks_figures { Verdict::Unknown } else { Verdict::Same };

@@ -15,8 +15,8 @@ use crate::harness::outcome::Outcome;
 use crate::harness::target::{Origin, Target};
 use crate::harness::{run_once, stem};
 
-/// The default thresholds for stored results. They are higher because two runs at different times vary more than two
-/// sides that are measured alternately.
+/// The default thresholds for stored results. They are higher than for sides that are measured alternately, because
+/// runs at different times vary more.
 const NOISE: Noise = Noise { typical: 0.2, tail: 0.5 };
 
 pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
@@ -61,8 +61,8 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
     let noisy_count = outcomes.iter().filter(|outcome| outcome.is_noisy).count();
     let mut notes = differences(a, b);
     for (letter, outcome) in ['A', 'B'].into_iter().zip(&outcomes) {
-        // Mention each run's failed checks, because a run may have missed an objective for a metric that is not
-        // compared, such as reader latency.
+        // Mention each run's failed checks. A run may have missed an objective on a metric that this comparison
+        // ignores, such as reader latency.
         let failed = outcome.checks.iter().filter(|check| check.status == Status::Failed);
         notes.extend(failed.map(|check| format!("The run of {letter} {}", check.sentence)));
     }
@@ -106,8 +106,8 @@ fn blocks_of(Stored { outcome, samples }: &Stored) -> Vec<Block> {
         .collect()
 }
 
-/// Checks that the target has the same kind of brokers as the stored run. Brokers that this program cannot start must
-/// be specified again.
+/// Checks that the target has the same kind of brokers as the stored run. If this program cannot start those brokers,
+/// the user must specify them again.
 fn check_target(before: &Outcome, target: &Target) -> Result<()> {
     let driver = target.driver.name();
     ensure!(
@@ -145,7 +145,7 @@ fn differences(a: &Outcome, b: &Outcome) -> Vec<String> {
     notes
 }
 
-/// Adds a note for each key at or below `path` that differs between the scenarios.
+/// Adds a note for each key that differs between the scenarios, considering only keys at or below `path`.
 fn add_different_keys(path: &str, a: &Value, b: &Value, notes: &mut Vec<String>) {
     if let (Value::Object(keys_a), Value::Object(keys_b)) = (a, b) {
         let keys: BTreeSet<_> = keys_a.keys().chain(keys_b.keys()).collect();

@@ -80,7 +80,7 @@ pub fn measure(given: [&str; 2], target: &Target, arguments: &Arguments) -> Resu
     );
 
     // If only one of the layouts has the pool, the other side serves the topics on its ordinary shards. If neither has
-    // it, keep the pool in the scenario, so that the brokers reject the topics.
+    // it, keep the pool in the scenario, so that the brokers will reject the topics.
     match (a.has_its_pool(), b.has_its_pool()) {
         (false, true) => a.scenario.topics.pool = None,
         (true, false) => b.scenario.topics.pool = None,

@@ -35,7 +35,7 @@ use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionL
 /// Timeout for each request, and for the delivery of a record.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long new topics may be without leaders.
+/// How long to wait for new topics to have leaders.
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// Maximum number of topics and partitions in one topic creation request. Kafka's controller accepts at most 10,000.
@@ -47,7 +47,7 @@ const REPLICAS_MAX: usize = 3;
 /// Maximum number of records that one poll delivers.
 const READ_MAX: usize = 1_000;
 
-/// librdkafka 2.2.0, as a number. Older versions pause their fetches for a second when a consumer's queue is full.
+/// librdkafka 2.2.0, as a number. Older versions stop fetching for a second when a consumer's queue is full.
 const VERSION_WITH_FETCH_BACKOFF: i32 = 0x0202_0000;
 
 pub struct Kafka {
@@ -56,7 +56,7 @@ pub struct Kafka {
     records: Records,
     replicas: usize,
     admin: AdminClient<DefaultClientContext>,
-    /// The topics that may exist. A topic is listed unless the brokers rejected its creation.
+    /// The topics that may exist. A topic is listed unless the brokers refused to create it.
     created: Mailbox<String>,
     /// The run's topics, once they exist.
     plan: OnceLock<TopicPlan>,
@@ -131,7 +131,7 @@ impl Kafka {
         Ok(())
     }
 
-    /// Waits until all partitions of `count` topics with this prefix have leaders.
+    /// Waits until `count` topics with this prefix have leaders for all their partitions.
     fn wait_for_leaders(&self, prefix: &str, count: usize) -> Result<()> {
         let is_led = |topic: &&MetadataTopic| {
             let partitions = topic.partitions();
@@ -184,7 +184,8 @@ impl Kafka {
         let producer: ThreadedProducer<Reports> =
             with_settings(config, &self.records)?.create_with_context(Reports::default())?;
         producer.client().fetch_metadata(None, TIMEOUT)?;
-        // The client requests its producer id in the background, and only a successful delivery proves that it has one.
+        // The client requests its producer id in the background. Only a successful delivery proves that the id has
+        // arrived.
         let topic = warm_up_topic(plan);
         let record = BaseRecord::<[u8], [u8], _>::with_opaque_to(&topic, 0);
         producer.send(record).map_err(|(error, _)| error)?;
@@ -196,8 +197,8 @@ impl Kafka {
 /// Overrides the bench's settings with the scenario's. Producers ignore consumer settings, and vice versa.
 fn with_settings(mut config: ClientConfig, records: &Records) -> Result<ClientConfig> {
     for (name, value) in records.client_settings() {
-        // These settings must come from the bench's own options, because the report describes the run from those
-        // options. librdkafka has two names for each setting.
+        // These settings must come from the bench's own options, because the report uses those options to describe the
+        // run. librdkafka has two names for each setting.
         let option = match name {
             "acks" | "request.required.acks" => Some("--durability"),
             "linger.ms" | "queue.buffering.max.ms" => Some("--linger"),
@@ -333,7 +334,7 @@ impl Driver for Kafka {
     }
 }
 
-/// Forwards one client's delivery reports to the run, from the client's polling thread.
+/// Forwards one client's delivery reports to the run. It is called on the client's polling thread.
 #[derive(Default)]
 struct Reports {
     /// Set when the client becomes a producer of the run.
@@ -404,8 +405,8 @@ impl Reader for Receiver {
         if let Some(partitions) = self.unassigned.take() {
             self.consumer.assign(&partitions)?;
         }
-        // Collect the records before passing any of them on. All records of a poll get the time of the first `take`
-        // call, so they must all have arrived by then.
+        // Collect the records before passing any of them on. Every record of a poll is stamped with the time of the
+        // first `take` call, so all the records must have arrived by then.
         let mut records = Vec::new();
         while records.len() < READ_MAX {
             let Some(message) = self.consumer.poll(timeout).transpose()? else { break };

@@ -1,4 +1,4 @@
-//! Drivers for other brokers. They are kept out of the rig, so that toggling their features does not recompile it.
+//! Drivers for other brokers. They are kept out of the rig, so that toggling their features does not recompile the rig.
 
 #[cfg(feature = "kafka")]
 pub mod kafka;

@@ -1,5 +1,6 @@
-//! The driver for NATS JetStream, which uses the `async-nats` crate. A partition is a stream with one subject, whose
-//! contiguous sequence numbers serve as offsets. The client is async, and runs on a single-threaded runtime.
+//! The driver for NATS JetStream, which uses the `async-nats` crate. A partition is a stream with one subject. The
+//! stream's sequence numbers are contiguous, and serve as offsets. The client is async, and runs on a single-threaded
+//! runtime.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use corelog_rig::drivers::{Failure, Outgoing, TopicPlan};
 use corelog_rig::history::RecordId;
 
-/// A record for a broker without topics and partitions, where each partition is a stream with a name.
+/// A record for a broker that has no topics or partitions. On such a broker, each partition is a named stream.
 pub struct Order {
     pub id: RecordId,
     pub partition: u32,
@@ -13,8 +13,8 @@ pub struct Order {
 }
 
 impl Order {
-    /// Builds the record to send. Its partition is derived from the key, or otherwise from the record's stream, so that
-    /// a stream's records stay in order.
+    /// Builds the record to send. If the record has a key, the key determines the partition. Otherwise the record's
+    /// stream does, so that a stream's records stay in order.
     pub fn new(outgoing: &Outgoing<'_>, plan: &TopicPlan) -> Self {
         let hash = outgoing.key.map_or(outgoing.id.stream, corelog_protocol::checksum::crc32c);
         let partition = hash % plan.partitions;

@@ -25,7 +25,7 @@ pub struct Redis {
     client: Client,
     version: String,
     ack: String,
-    /// The streams of the run. Redis creates each with its first record.
+    /// The streams of the run. Redis creates a stream when its first record arrives.
     streams: Mutex<Vec<String>>,
 }
 
@@ -47,7 +47,7 @@ pub fn setting(connection: &mut Connection, name: &str) -> RedisResult<String> {
     Ok(pair.into_iter().nth(1).unwrap_or_default())
 }
 
-/// The durability of an acknowledged record with the server's settings.
+/// Describes how durable an acknowledged record is, given the server's settings.
 fn durability(connection: &mut Connection) -> RedisResult<String> {
     let (appends, flushes) =
         (setting(connection, "appendonly")?, setting(connection, "appendfsync")?);
@@ -144,7 +144,7 @@ fn pipelines(mut connection: Connection, orders: &Receiver<Order>, deliveries: &
             break;
         }
     }
-    // Once the connection is broken, fail every record that is still submitted.
+    // Once the connection is broken, fail every record that is submitted afterwards.
     while let Ok(order) = orders.recv() {
         let result = Err(Order::disconnected());
         let at = deliveries.clock.now();

@@ -26,7 +26,7 @@ impl Axis {
         Self { label, scale: Scale::Linear, low: 0.0, high: count * step, ticks }
     }
 
-    /// A logarithmic axis whose ends are the powers of ten that enclose the values.
+    /// A logarithmic axis that encloses the values. Both ends are powers of ten.
     pub fn log(label: &'static str, low: f64, high: f64, show: impl Fn(f64) -> String) -> Self {
         let (low, high) = (low.max(1.0), high.max(low * 1.01).max(1.01));
         let first = low.log10().floor() as i32;
@@ -41,7 +41,8 @@ impl Axis {
         }
     }
 
-    /// An axis with evenly spaced quantiles: 0, 90 %, 99 %, … Its values are numbers of nines.
+    /// An axis with evenly spaced quantiles: 0, 90 %, 99 %, … A value on this axis is the number of nines in a
+    /// quantile.
     pub fn quantiles(nines: u32) -> Self {
         let text = |count: u32| match count {
             0 => "0 %".to_owned(),

@@ -1,5 +1,5 @@
-//! SVG line charts. They are 380 pixels wide, the width of a phone or a third of a wide window, so that their text is
-//! about the same size as the page's text.
+//! SVG line charts. A chart is 380 pixels wide, which is the width of a phone or a third of a wide window. At that
+//! width, the chart's text is about the same size as the page's text.
 
 use std::fmt::Write;
 

@@ -76,7 +76,7 @@ pub fn body(outcome: &Outcome) -> String {
     body += &percentiles(outcome).render();
     body += &over_time(outcome).render_with(&faults(outcome));
     body += &rates(outcome).render_with(&faults(outcome));
-    // Draw this chart only if the rate varies, because a steady rate would give it a single point.
+    // Draw this chart only if the rate varies, because at a steady rate it would show a single point.
     if matches!(
         outcome.scenario.schedule,
         Plan::Step { .. } | Plan::Spike { .. } | Plan::Trace { .. }

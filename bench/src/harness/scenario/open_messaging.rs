@@ -90,7 +90,7 @@ fn read_consumers(keys: &mut Keys, scenario: &mut Scenario) -> Result<()> {
     scenario.readers.shared =
         (members > 1).then(|| SharedReading::Group { group: "bench".into(), members });
 
-    // Accept and ignore this key. It matters only with a backlog, which is rejected below.
+    // Accept and ignore this key. It matters only with a backlog, and workloads with a backlog are rejected below.
     keys.optional("backlogDrainRatio", 0.0..=1.0)?;
     ensure!(
         keys.optional("consumerBacklogSizeGB", 0..=u64::MAX)?.unwrap_or(0) == 0,

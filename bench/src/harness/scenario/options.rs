@@ -32,7 +32,7 @@ pub struct LoadOptions {
     #[arg(long)]
     size: Option<ByteSize>,
     /// Fill the values from this file, after a 24-byte id. --size then defaults to the file's mean line length, or to
-    /// the whole size of a binary file
+    /// the file's total size if it is binary
     #[arg(long, value_name = "FILE")]
     payload: Option<String>,
     /// none, gzip, snappy, lz4 or zstd. Random values do not compress, so add --payload (default: none)
@@ -54,13 +54,13 @@ pub struct LoadOptions {
     /// Partitions per topic (default: 1)
     #[arg(long, value_name = "N")]
     partitions: Option<u32>,
-    /// Create the topics in this pool of reserved cores, which the brokers or their layout must define
+    /// Create the topics in this pool of reserved cores. The brokers or their layout must define the pool
     #[arg(long, value_name = "NAME")]
     pool: Option<String>,
     /// Producers, which share up to 4 clients (default: 1)
     #[arg(long, value_name = "N")]
     producers: Option<u32>,
-    /// Sender threads, each with at least one producer. The same number of consumers divide up the partitions (default:
+    /// Sender threads, each with at least one producer. An equal number of consumers divide up the partitions (default:
     /// 1)
     #[arg(long, value_name = "N")]
     threads: Option<u32>,

@@ -1,4 +1,4 @@
-//! Reads a scenario from a file, or a shipped one by its name. Error messages name the file and the key.
+//! Reads a scenario from a file, or looks up a shipped scenario by name. Error messages name the file and the key.
 
 use std::path::Path;
 

@@ -1,15 +1,15 @@
-//! Per-address limits on clients, for all ports. No limit depends on a user name, so an attacker cannot lock a user
-//! out.
+//! Per-address limits on clients, for all ports. The limits do not depend on user names, so an attacker cannot lock a
+//! user out.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
-/// Number of failed logins from an address before its logins are throttled.
+/// Logins from an address are throttled after this many failures.
 const FREE_FAILURES: u32 = 10;
 
-/// An address's failures are forgotten after this long without another failure.
+/// An address's failures are forgotten if it has no further failure for this long.
 const FAILURES_KEPT_FOR: Nanos = Nanos::from_secs(60);
 
 /// Maximum number of addresses whose failures are tracked.
@@ -28,7 +28,7 @@ impl From<IpAddr> for Network {
     }
 }
 
-/// How a port throttles logins from an address with many failures.
+/// How a port throttles logins from an address that has had many failures.
 #[derive(Clone, Copy, Debug)]
 pub struct Slowdown {
     /// Time between two checks of a secret.
@@ -77,8 +77,8 @@ impl FailedLogins {
         failing.last_failure_at = now;
     }
 
-    /// Reserves a time at which a secret from this address may be checked. Returns `None` if that would be too far in
-    /// the future.
+    /// Reserves a time at which a secret from this address may be checked. Returns `None` if that time would be too far
+    /// in the future.
     pub fn take_turn(
         &mut self,
         address: IpAddr,

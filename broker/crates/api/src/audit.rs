@@ -1,6 +1,7 @@
 //! Audit log events. Shards and the admin port report them, but only in a cluster with a key.
 //!
-//! No field may hold a secret (I22). Text from a client is truncated here, and escaped by the log's writer.
+//! No field may hold a secret (I22). This module truncates text that comes from a client, and the log's writer escapes
+//! it.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -16,7 +17,7 @@ use crate::{ChangeOutcome, Denial};
 /// Strings in an event are truncated to this length.
 const TEXT_BYTES_MAX: usize = 1 << 10;
 
-/// One fact about a client. An event has no timestamp or TCP port, so that repeats compare equal.
+/// One fact about a client. An event has no timestamp or TCP port, so that repeated events compare equal.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct AuditEvent {
     pub actor: Actor,
@@ -41,7 +42,8 @@ pub struct Actor {
     /// The client's principal. Empty unless the client named an existing user, because an unknown name may be a
     /// password typed into the wrong field.
     pub principal: String,
-    /// How the client logged in, or tried to. Empty if it offered no known mechanism.
+    /// The mechanism with which the client logged in or tried to log in. Empty if the client offered no known
+    /// mechanism.
     pub mechanism: &'static str,
 }
 
@@ -54,7 +56,7 @@ pub enum AuditResult {
     Denied,
     /// A login failed.
     Failed,
-    /// The broker closed a session because its credential or a permission is no longer valid.
+    /// The broker closed a session because the session's credential, or one of its permissions, is no longer valid.
     Revoked,
     /// A change was made.
     Done,
@@ -80,7 +82,8 @@ impl AuditResult {
         }
     }
 
-    /// Whether the client's attempt failed. Any client can cause such events at will, so they are dropped first.
+    /// Whether the client's attempt failed. Any client can cause such events at will, so these events are the first to
+    /// be dropped.
     pub fn is_rejection(self) -> bool {
         matches!(self, Self::Denied | Self::Failed | Self::Refused)
     }
@@ -172,8 +175,8 @@ impl AuditEvent {
         let decision = Principal::parse(&actor.principal).ok().map(|principal| {
             metadata.access().decide(&principal, actor.address, operation, kind, name)
         });
-        // Name a rule only if its decision matches the result. A request that covers all names can be denied by a rule
-        // for a single name, and the lookup for `*` does not find that rule.
+        // Name a rule only if its decision matches the result. The two can differ: a rule for a single name can deny a
+        // request that covers all names, but the lookup for `*` does not find that rule.
         let agrees = |found: &Decision<'_>| found.is_allowed() == (result == AuditResult::Allowed);
         let rule = match decision.filter(agrees) {
             Some(Decision::Rule(rule)) => rule.to_string(),

@@ -26,14 +26,14 @@ pub enum Caller {
 #[repr(Rust, packed(4))]
 pub struct ClientCaller {
     conn: Conn,
-    // Packing the struct and inlining the ticket's fields keep a caller at 24 bytes, which matters because every
-    // pending batch has one.
+    // The struct is packed and the ticket's fields are inlined, so that a caller takes only 24 bytes. The size matters
+    // because every pending batch has a caller.
     number: u64,
     tag: u8,
     class: RequestClass,
 }
 
-/// The details of a request that its protocol needs to encode the result. Only that protocol's encoder reads it.
+/// The request details that a protocol needs in order to encode the result. Only that protocol's encoder reads them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
     /// Native protocol: the correlation id.
@@ -42,7 +42,7 @@ pub struct Ticket {
     pub tag: u8,
 }
 
-/// Identifies a forwarded request to the shard that sent it.
+/// Lets the shard that forwarded a request identify that request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Token {
     /// The client's connection on that shard.
@@ -64,7 +64,7 @@ pub enum Callers {
 }
 
 impl Caller {
-    /// The caller of a request that a decoder has read from a connection.
+    /// Creates the caller for a request that a decoder has read from a connection.
     #[inline]
     pub fn client(conn: Conn, ticket: Ticket, request: &Request) -> Self {
         let Ticket { number, tag } = ticket;

@@ -99,8 +99,8 @@ pub enum ChangeOutcome {
     Refused(String),
     /// The change may have taken effect, or may still do so.
     Unknown(&'static str),
-    /// Nothing was changed, and this is routine: the client will retry, or a worker found that its queue already
-    /// exists.
+    /// Nothing was changed, for a routine reason: either the client will retry, or a worker found that its queue
+    /// already exists.
     Routine,
 }
 

@@ -20,7 +20,7 @@ pub struct Refusal {
 }
 
 /// The item that a refusal refers to. The client already knows which topic or group it asked about, so a name here
-/// identifies a part of the request, such as the one invalid config out of ten.
+/// identifies a part of the request. For example, it says which of ten configs is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Detail {
     None,
@@ -47,7 +47,7 @@ impl ShortName {
     const BYTES_MAX: usize = 45;
 }
 
-// Every produce result has to be large enough for a refusal, so a refusal must be no larger than a reply.
+// Every produce result must be large enough to hold a refusal, so a refusal must be no larger than a reply.
 const _: () = assert!(size_of::<Refusal>() <= size_of::<Reply>());
 
 impl From<&str> for ShortName {
@@ -87,7 +87,8 @@ impl Refusal {
         Self { detail, ..self }
     }
 
-    /// The kind of resource on which a permission is missing, if that is the reason.
+    /// If the reason for the refusal is a missing permission, returns the kind of resource that the permission applies
+    /// to.
     pub fn denied_kind(&self) -> Option<ResourceKind> {
         match self.detail {
             Detail::Denied(kind) => Some(kind),
@@ -150,8 +151,8 @@ pub const NOT_CAUGHT_UP: Refusal = Refusal {
     ..RECOVERING
 };
 
-/// This broker cannot confirm its metadata because a majority of the brokers is down, so no other broker can confirm it
-/// either.
+/// This broker cannot confirm its metadata, because a majority of the brokers is down. For the same reason, no other
+/// broker can confirm the metadata either.
 pub const MAJORITY_DOWN: Refusal = Refusal {
     code: ErrorCode::NoQuorum,
     message: "this broker has no contact with a quorum, so its metadata may be out of date: too many brokers are down",

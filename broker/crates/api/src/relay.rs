@@ -1,8 +1,8 @@
 //! Requests that one broker relays to another on behalf of a client.
 //!
-//! Clients normally send a request about a partition to its leader. However, Kafka's requests about share group offsets
-//! go to the group's coordinator, and the first fetch of such a group creates its queue in all partitions. Some clients
-//! also keep asking a broker that used to be their group's coordinator.
+//! Clients normally send a request about a partition to that partition's leader. However, Kafka's requests about share
+//! group offsets go to the group's coordinator, and a share group's first fetch creates the group's queue in all
+//! partitions. Some clients also keep asking a broker that used to be their group's coordinator.
 //!
 //! ```text
 //! crc32c u32 | format u8 = 1 | tag u8 | 0 u16 | token u64 | subject | fields
@@ -20,14 +20,14 @@ use crate::{Request, Subject};
 
 const FORMAT: u8 = 1;
 
-/// A request for the leader of one partition, on whichever broker that is.
+/// A request for the leader of one partition, whichever broker that may be.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaderRequest {
     /// A queue request. It is never a fetch or a watch, because those are tied to their worker's connection.
     Queue(QueueRequest),
-    /// Asks for the first offset with this timestamp or a later one.
+    /// Asks for the offset of the first record whose timestamp is at or after this one.
     FirstFrom { partition: PartitionId, timestamp: i64 },
-    /// Asks a group coordinator for a page of the group's offsets, or to remove a member.
+    /// Asks a group coordinator to return a page of the group's offsets, or to remove a member.
     Group { home: PartitionId, request: GroupRequest },
 }
 
@@ -49,7 +49,7 @@ impl LeaderRequest {
         }
     }
 
-    /// The request as a client would send it to the leader.
+    /// Returns the request in the form in which a client would send it to the leader.
     pub fn to_request(&self) -> Request {
         match *self {
             Self::Queue(ref request) => Request::Queue(Box::new(request.clone())),

@@ -38,8 +38,8 @@ pub enum Reply {
     KafkaGroup(Box<KafkaGroupReply>),
     Queue(Box<QueueReply>),
     Transaction(Box<TransactionReply>),
-    /// The reply to a change is sent once the change has taken effect on every shard. After a change to users or ACL
-    /// rules, it also waits a bounded time for the other brokers.
+    /// The reply to a change is sent once the change has taken effect on every shard. If users or ACL rules have
+    /// changed, the broker also waits a bounded time for the other brokers before it replies.
     Admin(Box<AdminAnswer>),
     /// The dry run succeeded.
     TopicChecked,
@@ -50,7 +50,7 @@ pub enum Reply {
     Directories(Vec<DirectoryReport>),
 }
 
-/// A data directory, and the requested partitions that have a replica in it.
+/// A data directory, and those of the requested partitions that have a replica in that directory.
 #[derive(Clone, Debug)]
 pub struct DirectoryReport {
     /// The directory's path and size, or `None` if the driver has not provided them.
@@ -78,7 +78,8 @@ pub struct ReplicaSize {
     pub bytes: u64,
 }
 
-/// A view that includes every change committed before the request, so a topic that is missing from it does not exist.
+/// A view that includes every change that was committed before the request. If a topic is missing from this view, the
+/// topic does not exist.
 #[derive(Debug)]
 pub struct LiveView {
     pub view: Arc<View>,
@@ -99,7 +100,7 @@ impl LiveView {
         self.recent_brokers.binary_search(&broker).is_ok()
     }
 
-    /// Whether this replica is alive, and has all but the latest entries of its lane.
+    /// Whether this replica is alive and in sync. An in-sync replica may lack only the latest entries of its lane.
     pub fn is_in_sync(&self, lane: &LaneRecord, broker: BrokerId) -> bool {
         // The leader always counts as in sync. `out_of_sync` may still list it, because the health evaluation may be
         // older than the latest election.

@@ -1,4 +1,4 @@
-//! Estimates the memory that replies use while they wait for a commit or are in transit between two shards.
+//! Estimates the memory that a reply uses while it waits for a commit, or while it is in transit between two shards.
 
 use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, AdminAnswer, GroupPartition, GroupReply, QueueFetchReply, QueueRecord,
@@ -8,8 +8,8 @@ use corelog_protocol::message::{
 use crate::{Payload, Reply};
 
 impl Reply {
-    /// Heap bytes that count against a shard's budget while this reply is in transit to another shard. Returns 0 for
-    /// kinds that are small, or whose memory was reserved with the request.
+    /// Heap bytes that count against a shard's budget while this reply is in transit to another shard. Returns 0 if
+    /// this kind of reply is small, or if its memory was reserved together with the request.
     pub fn transit_bytes(&self) -> usize {
         match self {
             Self::Fetched { payload: Payload::Copied(bytes), .. } => bytes.len(),

@@ -36,23 +36,23 @@ pub enum Request {
 #[derive(Debug)]
 pub struct ProduceRequest {
     pub header: Produce,
-    /// Whether the producer sent only the batch header, to ask whether the batch is already stored. Nothing is
-    /// appended.
+    /// True if the producer sent only the batch header, in order to ask whether the batch is already stored. In that
+    /// case, nothing is appended.
     pub is_query: bool,
     pub dialect: Dialect,
     pub batch: Batch,
 }
 
-/// The rules for a batch that depend on the client's protocol. Kafka clients rely on more lenient rules.
+/// The protocol-specific rules for a batch. Kafka clients rely on more lenient rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Dialect {
     Native,
     Kafka {
         /// Whether a compressed batch is decompressed and validated.
         check_compressed: bool,
-        /// Whether an earlier batch for this producer and partition, on the same connection, is pending or was
-        /// rejected. If so, and the lane has not seen this producer yet, the lane must not accept this batch as the
-        /// producer's first.
+        /// True if the same connection has sent an earlier batch for this producer and partition, and that batch is
+        /// pending or was rejected. In that case, a lane that has not seen this producer yet must not accept this batch
+        /// as the producer's first.
         follows_unconfirmed: bool,
         /// Whether a transactional batch may add its lane to the transaction, as in version 2 of Kafka's transaction
         /// protocol.
@@ -60,7 +60,7 @@ pub enum Dialect {
     },
 }
 
-/// The rules for a fetch that depend on the client's protocol.
+/// The protocol-specific rules for a fetch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FetchDialect {
     /// The reply must fit into one frame.
@@ -69,7 +69,7 @@ pub enum FetchDialect {
     Kafka { rack: Option<Box<str>>, sub_fetch: SubFetchKind },
 }
 
-/// The kind of sub-fetch. The broker fills the response to a Kafka client with several sub-fetches.
+/// The kind of sub-fetch. The broker uses several sub-fetches to fill one response to a Kafka client.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SubFetchKind {
     /// May wait for new records, for the disk, and for the bucket.
@@ -90,9 +90,9 @@ impl FetchDialect {
         }
     }
 
-    /// Upper bound on the size of the reply. Only a reply's first batch may exceed it. A native reply is kept within
-    /// the broker's frame limit, because the client may enforce the same limit, unless the fetch itself asks for more
-    /// bytes.
+    /// Upper bound on the size of the reply. Only a reply's first batch may exceed the bound. A native reply stays
+    /// within the broker's frame limit, because the client may enforce the same limit. The exception is a fetch that
+    /// explicitly asks for more bytes.
     pub fn reply_bytes_max(&self, fetch: &Fetch, frame_bytes_max: usize) -> usize {
         match self {
             Self::Native => frame_bytes_max.max(fetch.bytes_max.min(FETCH_BYTES_MAX) as usize),
@@ -118,7 +118,7 @@ pub enum AdminRequest {
     Call(AdminCall),
     /// Deletes a topic by id, so that a newer topic of the same name is never deleted.
     TopicDeleteById(TopicId),
-    /// A dry run, which changes nothing and fails exactly when the change itself would fail now.
+    /// A dry run. It changes nothing, and fails if and only if the real change would fail now.
     TopicCheck(TopicEdit),
     TopicInLanes(TopicInLanes),
     GroupAlter(GroupAlter),
@@ -128,7 +128,8 @@ pub enum AdminRequest {
     LiveView,
     /// One shard's part of `Space`. No client sends this.
     SpacePage(SpacePage),
-    /// Asks for this broker's data directories, and for the replicas in them of at most 1,024 given partitions.
+    /// Asks for this broker's data directories, and for the given partitions' replicas in each directory. At most 1,024
+    /// partitions may be given.
     Directories(Vec<PartitionId>),
 }
 
@@ -165,9 +166,9 @@ pub struct SpacePage {
     pub in_bucket: bool,
 }
 
-/// A connection counts its pending requests by class, and each class has its own limit. A client that has filled one
-/// class can therefore still make progress in another. For example, its watches never block the request that accepts a
-/// job.
+/// A connection counts its pending requests by class, and each class has its own limit. A client that has reached the
+/// limit for one class can therefore still make progress in another. For example, its watches never block the request
+/// that accepts a job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum RequestClass {
     /// Produce requests.
@@ -199,12 +200,13 @@ impl Request {
         }
     }
 
-    /// Whether the request still runs if its client disconnects first. This is true for changes, except those that
-    /// would make the disconnected client a group member or a queue worker.
+    /// Whether the request still runs if its client disconnects first. Changes do, unless they would make the
+    /// disconnected client a group member or a queue worker.
     pub fn outlives_connection(&self) -> bool {
         match self {
             Self::Fetch(..) | Self::Watch(_) | Self::Offsets(_) => false,
-            // Admin requests include the metadata changes, and the read-only ones are cheap.
+            // Some admin requests change the metadata, so they must run. The others are read-only and cheap, so running
+            // them does no harm.
             Self::Produce(_) | Self::DeleteRecords(_) | Self::Admin(_) => true,
             Self::Group(request) => {
                 !request.is_read_only() && !matches!(**request, GroupRequest::Heartbeat(_))

@@ -40,8 +40,8 @@ pub struct Coordination {
 
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// Acquires the transactional id. `current` is set if the sender already held the id. In that case the request must
-    /// not take the id back from another producer that has taken it over since.
+    /// Acquires the transactional id. `current` is set if the sender already held the id. In that case, if another
+    /// producer has since taken over the id, the request must not take it back.
     Init { timeout_ms: u32, current: Option<ProducerEpoch> },
     /// Adds the lanes of these partitions to the transaction. Used by version 1 of Kafka's transaction protocol.
     Add { producer: ProducerEpoch, partitions: Vec<PartitionId> },
@@ -56,7 +56,7 @@ pub enum Action {
 pub struct Write {
     pub producer: ProducerEpoch,
     pub admission: Admission,
-    /// Whether an earlier attempt of this request may have arrived.
+    /// Whether an earlier attempt to send this request may have arrived.
     pub sent_before: bool,
     pub batches: Vec<TransactionBatch>,
     pub acceptances: Vec<TransactionAcceptance>,
@@ -66,7 +66,7 @@ pub struct Write {
 /// How a lane becomes a participant in a write's transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Admission {
-    /// The lane joins at the coordinator, which opens the transaction if necessary.
+    /// The lane sends a join request to the coordinator, which opens the transaction if necessary.
     Join,
     /// Version 1 of Kafka's protocol: the coordinator verifies that the producer has added the lane.
     Verify,
@@ -84,12 +84,12 @@ pub struct StagedOffsets {
     pub offsets: Vec<CommittedOffset>,
 }
 
-/// A message between a coordinator and a lane. It may be lost, so its sender retries.
+/// A message between a coordinator and a lane. The message may be lost, so its sender retries.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CommitMessage {
     /// A lane asks to join the transaction, because `subject` is writing to `partition`. A refusal echoes `token`.
-    /// `decided_end` is the journal offset after the latest decision that the lane has seen from this coordinator
-    /// partition.
+    /// `decided_end` is the journal offset that follows this coordinator partition's latest decision, as far as the
+    /// lane knows.
     Join {
         producer: ProducerEpoch,
         lane: LaneId,
@@ -131,7 +131,7 @@ pub enum CommitMessage {
         lane: LaneId,
         number: Offset,
     },
-    /// Sent by a lane when an operator wants its open transaction aborted.
+    /// A lane sends this when an operator asks to abort a transaction that is open in that lane.
     Abort {
         producer: ProducerId,
         lane: LaneId,

@@ -3,8 +3,8 @@
 /// Flips each bit of `bytes` in turn, and returns the first result that `decode` accepts.
 ///
 /// The CRC32C of a 64-byte header has a Hamming distance of 6, so a correction that passes the checksum is the original
-/// header. Call this only at a position where a header is known to have been written, because anywhere else the bytes
-/// may be a record's contents.
+/// header. Call this only where a header is known to have been written. At any other position, the bytes may be a
+/// record's contents.
 pub fn correct<const N: usize, T>(
     mut bytes: [u8; N],
     decode: impl Fn(&[u8]) -> Option<T>,

@@ -2,11 +2,11 @@
 
 /// Like `debug_assert!`, but disabled while any bug is planted.
 ///
-/// A planted bug proves that a checker detects its consequences. If an assertion stopped the run first, the checker
-/// would go untested.
+/// A bug is planted in order to prove that a checker detects the bug's consequences. If an assertion stopped the run
+/// first, the checker would go untested.
 ///
-/// The condition must be cheap and free of side effects. No input from a client, a peer or a disk may be able to make
-/// it false.
+/// The condition must be cheap and free of side effects. It must hold regardless of any input from a client, a peer or
+/// a disk.
 #[macro_export]
 macro_rules! invariant {
     ($($assertion:tt)+) => {

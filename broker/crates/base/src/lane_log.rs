@@ -8,13 +8,13 @@ use crate::io::disk::OpId;
 
 /// The queries that a replica makes on its log. Implemented by the log, and by a simple model in tests.
 pub trait LaneLog {
-    /// End of the log up to which every entry is durable and readable.
+    /// The position up to which every entry in the log is durable and readable.
     fn readable_end(&self) -> Position;
     /// Scans forward from `committed`, and returns the LSN at which the durable and readable entries end. Unreadable
     /// entries below `committed` are ignored, because a quorum stored them and they are being repaired in place.
     fn durable_from(&self, committed: Lsn) -> Lsn;
-    /// The LSN after the last entry that is unreadable or not yet replaced. `None` if there is no such entry, and
-    /// `u64::MAX` if the bound is unknown.
+    /// The LSN after the last entry that is unreadable or not yet replaced. Returns `None` if there is no such entry,
+    /// and `u64::MAX` if the bound is unknown.
     fn unreadable_end(&self) -> Option<Lsn>;
     /// Whether a durable entry has been found unreadable since this process started.
     fn is_damaged(&self) -> bool;
@@ -24,25 +24,25 @@ pub trait LaneLog {
     fn accepted(&self) -> Epoch;
     /// LSN of the next entry. For a dormant log, this is the end of the readable entries.
     fn next_lsn(&self) -> Lsn;
-    /// Whether the log has been recovered and not written to since.
+    /// True if the log has been recovered, and nothing has been written to it since.
     fn is_dormant(&self) -> bool;
     /// Each epoch of the log, with the LSN of its first entry.
     fn epoch_list(&self) -> &EpochList;
     /// Which batches the disk has space for.
     fn disk_state(&self) -> DiskState;
-    /// Whether the disk is full and the log has rejected an append other than group and queue state. If so, another
-    /// replica should lead. A rejection of group and queue state alone is no reason to step down, because that state
-    /// keeps filling and freeing the last segments.
+    /// True if the disk is full and the log has rejected an append that was not group or queue state. In that case,
+    /// another replica should lead. If the log has rejected only group or queue state, the leader need not step down,
+    /// because that state repeatedly fills and frees the last segments.
     fn has_refused_records(&self) -> bool {
         self.disk_state().is_full()
     }
-    /// The in-flight I/O request that is preparing a segment, if appends are waiting for that segment.
+    /// If appends are waiting for a segment, returns the in-flight I/O request that is preparing that segment.
     fn awaited_segment(&self) -> Option<OpId>;
     /// Whether any partition of the lane is or was compacted by key.
     fn has_compaction(&self) -> bool {
         false
     }
-    /// Whether this startup found missing or outdated files, and the log has not resumed since.
+    /// True if files were found to be missing or outdated at this startup, and the log has not resumed since.
     fn has_lost_files(&self) -> bool {
         false
     }
@@ -78,16 +78,16 @@ values! {
 /// Each epoch of a log, with the LSN of its first entry. Both are ascending.
 pub type EpochList = [(Epoch, Lsn)];
 
-/// Where and in which epoch a replica's log resumes after startup. All three values are stored in a single durable
-/// record, the header of the next segment.
+/// The position and the epoch at which a replica's log resumes after startup. All three values are stored in a single
+/// durable record: the header of the next segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Resume {
     /// Entries from this LSN on are truncated.
     pub at: Lsn,
-    /// Highest epoch whose entries this log accepts from now on.
+    /// From now on, this is the highest epoch from which the log accepts entries.
     pub accepted: Epoch,
-    /// Upper bound of the truncated entries that this replica may have acknowledged. The log reports it until those
-    /// entries are replaced.
+    /// Upper bound of the truncated entries that this replica may have acknowledged. The log reports this bound until
+    /// those entries are replaced.
     pub unreplaced: Option<Position>,
 }
 

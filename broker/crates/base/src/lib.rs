@@ -21,5 +21,5 @@ pub mod removed_jobs;
 /// Whether this build checks [`invariant!`], and lets tests plant bugs and slow down disks. False in every release
 /// build.
 ///
-/// Other crates must check this constant, since the dev profile turns their own debug assertions off.
+/// Other crates must check this constant, because the dev profile disables debug assertions in those crates.
 pub const IS_TEST_BUILD: bool = cfg!(debug_assertions);

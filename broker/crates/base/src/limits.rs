@@ -1,13 +1,14 @@
 //! Every limit of the broker, with its reason. The relations between limits are checked by the compiler.
 
-/// Alignment of write groups and slots, and the largest unit that a device is assumed to write atomically on power
-/// loss.
+/// The alignment of write groups and slots. It is also the largest unit that a device is assumed to write atomically if
+/// power is lost.
 pub const BLOCK_BYTES: usize = 4096;
 
 /// The smallest buffer in the pool.
 pub const SLOT_BYTES_MIN: usize = BLOCK_BYTES;
 
-/// Size of the receive buffer that all connections of a shard share. It bounds the bytes that one step has to process.
+/// Size of the receive buffer that all connections of a shard share. This size bounds the bytes that one step has to
+/// process.
 pub const RECEIVE_BYTES: usize = 64 << 10;
 
 /// A write group stops growing at this size, so that it cannot delay later ones for long: 1 MiB takes about 0.7 ms on a
@@ -20,8 +21,8 @@ pub const GATHER_BYTES_DEFAULT: usize = 128 << 10;
 /// A write group lingers if neither a durable batch nor a tailing consumer is waiting for it. It is submitted once it
 /// holds `WRITE_GROUP_LINGER_BYTES`, or after `WRITE_GROUP_LINGER_NS`.
 ///
-/// A durable batch that joins such a write group is delayed by the time to write these bytes, 0.2 to 0.5 ms. The time
-/// limit bounds how many records acknowledged in memory can be lost in a crash.
+/// If a durable batch joins such a write group, the batch is delayed by the 0.2 to 0.5 ms that it takes to write these
+/// bytes. A crash can lose records that were acknowledged in memory, and the time limit bounds how many.
 pub const WRITE_GROUP_LINGER_BYTES: usize = 256 << 10;
 pub const WRITE_GROUP_LINGER_NS: u64 = 4_000_000;
 
@@ -29,9 +30,9 @@ pub const WRITE_GROUP_LINGER_NS: u64 = 4_000_000;
 /// with the next write, and more than 4 only add latency.
 pub const WRITE_GROUPS_IN_FLIGHT_MAX: usize = 4;
 
-/// The next four constants are frame size limits, which count control table and payload together. The first applies
-/// before the hello and the login, and must fit a token with many claims. The others are the lowest allowed setting,
-/// the default, and the hard limit.
+/// The next four constants limit a frame's size, which is the control table plus the payload. The first limit applies
+/// before the hello and the login, and must be large enough for a token with many claims. The others are the lowest
+/// allowed setting, the default, and the hard limit.
 pub const FRAME_BYTES_PRE_HELLO: usize = 16 << 10;
 pub const FRAME_BYTES_MIN: usize = 4 << 10;
 pub const FRAME_BYTES_DEFAULT: usize = 1 << 20;
@@ -42,8 +43,8 @@ pub const SEGMENT_BYTES_MIN: usize = 64 << 10;
 pub const SEGMENT_BYTES_DEFAULT: usize = 256 << 20;
 pub const SEGMENT_BYTES_MAX: usize = 1 << 30;
 
-/// Highest read rate of the scrub on one disk, in bytes per second. That is an eighth of a basic cloud volume's
-/// bandwidth, and covers 10 TB in a week.
+/// Highest read rate of the scrub on one disk, in bytes per second. This rate is an eighth of a basic cloud volume's
+/// bandwidth, and is enough to read 10 TB in a week.
 pub const SCRUB_BYTES_DEFAULT: u64 = 16 << 20;
 /// Time over which the scrub spreads one pass.
 pub const SCRUB_INTERVAL_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
@@ -54,14 +55,14 @@ pub const RETENTION_EVERY_MS: u64 = 1_000;
 /// Size of a lane's first segment. Each later segment is twice as large, up to the configured size.
 pub const SEGMENT_BYTES_FIRST: usize = 4 << 20;
 
-/// Segment size of the metadata lane. A snapshot of `TOPICS_MAX` topics with the longest names and `PARTITIONS_MAX`
-/// partitions, each added by its own change, takes 10.8 MiB. Configs add up to `CONFIG_BYTES_MAX`, and users and ACL
-/// rules add up to `ACCESS_BYTES_MAX`.
+/// Segment size of the metadata lane. A snapshot takes 10.8 MiB if there are `TOPICS_MAX` topics with the longest
+/// names, and `PARTITIONS_MAX` partitions that were each added by a separate change. Configs add at most
+/// `CONFIG_BYTES_MAX`, and users and ACL rules add at most `ACCESS_BYTES_MAX`.
 pub const METADATA_SEGMENT_BYTES: usize = 16 << 20;
 pub const METADATA_BODY_BYTES_MAX: usize = (15 << 20) + (768 << 10);
 
-/// Free disk space that produced batches must leave. One third is for the metadata, which may need two more segments.
-/// Two thirds are for entries that free space, such as the deletion of a topic.
+/// Disk space that producers must leave free. One third is for the metadata, which may need two more segments. Two
+/// thirds are for entries that free space, such as the deletion of a topic.
 pub const RESERVE_BYTES_MAX: usize = 96 << 20;
 
 /// The largest batch. Together with its entry header, it must fit in one fetch reply.
@@ -70,7 +71,7 @@ pub const BODY_BYTES_HARD: usize = FRAME_BYTES_HARD - (128 << 10);
 /// Maximum number of shards per broker. A shard number has 16 bits, and its largest value means "any shard".
 pub const SHARDS_MAX: u16 = 1024;
 
-/// Lanes led per shard.
+/// Number of lanes that each shard leads.
 pub const LANES_PER_SHARD_DEFAULT: u16 = 2;
 /// As partitions are created, lanes are added until each shard leads this many. Each lane fsyncs separately, and eight
 /// lanes would cost up to a third of the peak throughput for small records.
@@ -88,23 +89,23 @@ pub const CONNECTIONS_PER_ADDRESS_DEFAULT: u32 = CONNECTIONS_DEFAULT;
 /// Port for clients and other brokers.
 pub const PORT_DEFAULT: u16 = 7420;
 
-/// Default and maximum replication factor of a lane. An odd number is best, because the next even number tolerates no
-/// additional failure.
+/// Default and maximum replication factor of a lane. An odd number is best, because adding one more replica would not
+/// let the lane survive any more failures.
 pub const REPLICAS_DEFAULT: u8 = 3;
 pub const REPLICAS_MAX: u8 = 7;
 
 pub use corelog_protocol::message::BROKERS_MAX;
 
 /// The highest cluster version that this program supports. It increases with each release that introduces a new on-disk
-/// or inter-broker format. A new format is used only once the metadata has reached its version.
+/// or inter-broker format. A new format is used only once the metadata has reached the version that introduced it.
 pub const CLUSTER_VERSION: u16 = 5;
 /// The cluster version that allows the formats of release 0.5.0.
 pub const CLUSTER_VERSION_0_5: u16 = 4;
 /// The lowest cluster version that this program serves: that of release 0.4.0.
 pub const CLUSTER_VERSION_MIN: u16 = 3;
 
-/// Maximum total number of unfinished transactions, their partitions, and aborted ranges that one lane keeps. They take
-/// 2 MiB in a checkpoint.
+/// Limit on the transaction items that one lane keeps. The items are unfinished transactions, their partitions, and
+/// aborted ranges. At the limit, they take 2 MiB in a checkpoint.
 pub const LANE_TRANSACTION_ITEMS_MAX: usize = 65_536;
 
 /// Speed at which a replica is copied to another broker or disk: default and minimum.
@@ -113,8 +114,7 @@ pub use corelog_protocol::message::COPY_BYTES_PER_SECOND_MIN;
 
 /// A broker that is unreachable for this long counts as failed.
 pub const DETECT_MS_DEFAULT: u64 = 500;
-/// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. A reboot takes less time than
-/// this.
+/// If a broker or disk is absent for this long, its replicas are rebuilt elsewhere. A reboot takes less time than this.
 pub const REPLACE_AFTER_MS_DEFAULT: u64 = 15 * 60_000;
 
 /// Maximum number of bytes queued on one connection to another broker. Beyond this, messages are rejected, because the
@@ -126,27 +126,27 @@ pub const PEER_SEND_BYTES_MAX: usize = 8 << 20;
 pub const REDIAL_MS_MIN: u64 = 20;
 pub const REDIAL_MS_MAX: u64 = 1_000;
 
-/// Extra connections, beyond the client limits, that are accepted from the hosts of known brokers. Without them,
-/// clients on such a host could use up all connections and lock out the broker that runs there.
+/// Number of extra connections that are accepted from the hosts of known brokers, on top of the client limits. Without
+/// these connections, clients on such a host could use up the limit and lock out the broker that runs there.
 pub const PEER_CONNECTIONS_RESERVED: u32 = 64;
 
-/// Maximum number of brokers whose identity a shard remembers from their last greeting.
+/// Maximum number of brokers that a shard remembers. For each, it stores the identity from that broker's last greeting.
 pub const KNOWN_PEERS_MAX: usize = 1024;
 
 /// Amount of work after which the next account is scheduled. A unit of work is about a nanosecond.
 pub const SLICE_WORK: u64 = 250_000;
 
-/// Amount of subscription and assignment work after which a shard's groups wait for the next turn.
+/// Once a shard's groups have done this much subscription and assignment work, they wait for the next turn.
 pub const GROUP_SLICE_WORK: u64 = 4 * SLICE_WORK;
 
-/// Maximum work for unpacking a batch within a step. That is enough for 1 MB of 100 B records, and 1 MB is librdkafka's
-/// default batch size.
+/// Maximum work that a step may spend on unpacking a batch. This is enough for a batch of 100 B records at librdkafka's
+/// default batch size of 1 MB.
 pub const BATCH_WORK_MAX: u64 = 1_500_000;
 
 /// Maximum work in one step (I25). Only a single large message, pattern, assignment or queue snapshot can take more.
 pub const STEP_WORK_MAX: u64 = 5_000_000;
 
-/// A shard stops reading requests from a connection that has more unsent reply bytes than this.
+/// If a connection has more than this many unsent reply bytes, the shard stops reading requests from it.
 pub const SEND_BYTES_MAX: usize = 4 << 20;
 
 /// Replaces `SEND_BYTES_MAX` while the memory budget has no space for the connection.
@@ -176,7 +176,7 @@ pub const CHANGES_QUEUED_MAX: usize = 1_000;
 /// Maximum number of partitions in one fetch or offsets request.
 pub const PARTITIONS_PER_REQUEST_MAX: usize = 1024;
 
-/// Maximum number of partitions in a fetch from a Kafka client, which cannot be asked to split its request.
+/// Maximum number of partitions in a Kafka client's fetch. A Kafka client cannot be asked to split its request.
 pub const KAFKA_FETCH_PARTITIONS_MAX: usize = 32_768;
 
 /// Size limits for Kafka requests: one for Produce, which is read one batch at a time, and one for all others. The
@@ -196,7 +196,7 @@ pub const FETCH_BYTES_MAX: u32 = 4 << 20;
 /// Interval of a shard's timer. Connection deadlines are counted in its ticks, so that a pause of the process does not
 /// expire the deadlines.
 pub const TICK_MS: u64 = 1_000;
-/// Delay before a log is woken again, if the log's deadline has passed while it is waiting for the disk.
+/// If a log's deadline passes while the log is waiting for the disk, the log is woken again after this delay.
 pub const LANE_WAKE_MS_MIN: u64 = 10;
 /// Deadline for the TLS handshake, the hello and the login together.
 pub const LOGIN_TICKS_MAX: u32 = 30;
@@ -222,15 +222,15 @@ pub const RETRY_AFTER_MS: u32 = 50;
 /// starts an election after 6 to 11 ticks without one. A group with one member has no ticks.
 pub const GROUP_TICK_MS: u64 = 50;
 
-/// A stopping shard waits this long for pending work to finish, and then drops whatever is left.
+/// During shutdown, a shard waits this long for pending work to finish, and then drops whatever is left.
 pub const STOP_GRACE_MS: u64 = 5_000;
 
-/// A stopping broker in a cluster leaves the metadata group after this long at the latest. The broker's log no longer
+/// During shutdown, a broker in a cluster leaves the metadata group after at most this long. The broker's log no longer
 /// accepts entries. If the broker stayed on as leader, its heartbeats would keep the other members from electing a new
 /// leader.
 pub const STOP_METADATA_GROUP_MS: u64 = 500;
 
-/// A stopping broker waits this long for other brokers to take over leadership of its lanes.
+/// During shutdown, a broker waits this long for other brokers to take over the leadership of its lanes.
 pub const STOP_DRAIN_MS: u64 = 3_000;
 
 pub use corelog_protocol::message::{PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
@@ -239,34 +239,36 @@ pub use corelog_protocol::message::{PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_M
 /// shard keeps the whole list in memory.
 pub const TOPICS_MAX: usize = 20_000;
 pub const PARTITIONS_MAX: u32 = 200_000;
-/// Total size of all topic and group configs, where each config counts as its value plus 3 bytes. This allows 157 bytes
-/// for each of `TOPICS_MAX` topics, of which the retention and compaction configs take at most 127.
+/// Maximum total size of all topic and group configs. Each config counts as the length of its value plus 3 bytes. With
+/// `TOPICS_MAX` topics, this allows 157 bytes per topic. The retention and compaction configs take at most 127 of those
+/// bytes.
 pub const CONFIG_BYTES_MAX: usize = 3 << 20;
-/// Total stored size of users, role memberships and ACL rules. This is all the space that the largest snapshot leaves
-/// in a frame. A user takes about 300 bytes and a rule about 40, so 2,000 users can have 10 rules each.
+/// Maximum total stored size of users, role memberships and ACL rules. This is all the space that remains in a frame
+/// that holds the largest snapshot. A user takes about 300 bytes and a rule about 40, so 2,000 users can have 10 rules
+/// each.
 pub const ACCESS_BYTES_MAX: usize = 3 << 19;
-/// Maximum number of roles per principal. An access decision checks the ACL rules of each one.
+/// Maximum number of roles per principal. An access decision checks the ACL rules of each role.
 pub const ROLES_PER_MEMBER_MAX: usize = 32;
 
-/// Maximum number of producer entries (one per producer and partition) that a lane keeps for deduplication. The limit
-/// is lower with a small memory budget, and with small segments, because the entries may fill only an eighth of a
-/// segment.
+/// Maximum number of producer entries (one per producer and partition) that a lane keeps for deduplication. A small
+/// memory budget lowers the limit. So do small segments, because the entries may fill at most an eighth of a segment.
 pub const PRODUCERS_MAX: usize = 100_000;
 /// Approximate memory use of a producer entry.
 pub const PRODUCER_BYTES: usize = 244;
-/// Upper bound on the size of a producer entry in a checkpoint. The typical size is 30 bytes with one batch, and 90
-/// with five.
+/// Upper bound on the size of a producer entry in a checkpoint. An entry typically takes 30 bytes if it has one batch,
+/// and 90 bytes if it has five.
 pub const PRODUCER_IMAGE_BYTES: usize = 208;
-/// Total size of the producer entries in a checkpoint, which must fit in a frame to another broker.
+/// Maximum total size of the producer entries in a checkpoint. The limit is needed because a checkpoint must fit in a
+/// frame that is sent to another broker.
 pub const PRODUCERS_IMAGE_BYTES_MAX: usize = FRAME_BYTES_HARD / 2;
 /// A producer that sends no batch for this long is forgotten. One day is far longer than any delivery deadline.
 pub const PRODUCER_IDLE_MS_MAX: i64 = 24 * 3_600 * 1_000;
 
-/// Maximum number of batches in a lane that may wait for a quorum. Without a limit, a leader with one follower down and
-/// the other's disk stalled could append indefinitely at the non-quorum levels. This is 20 s at 10,000 batches per
-/// second, or 2 s at 100,000. The limit is lower with a small memory budget.
+/// Maximum number of batches in a lane that may wait for a quorum. Without a limit, a leader could append indefinitely
+/// at the non-quorum levels while one follower is down and the other follower's disk is stalled. The limit is reached
+/// after 20 s at 10,000 batches per second, or after 2 s at 100,000. The limit is lower with a small memory budget.
 pub const UNCOMMITTED_MAX: usize = 200_000;
-/// Approximate memory use of one uncommitted batch, excluding its payload. This adds up to at most 32 MB per lane.
+/// Approximate memory use of one uncommitted batch, excluding its payload. The total is at most 32 MB per lane.
 pub const UNCOMMITTED_BYTES: usize = 160;
 
 const _: () = assert!(BLOCK_BYTES.is_power_of_two());
@@ -274,8 +276,8 @@ const _: () = assert!(REPLICAS_DEFAULT % 2 == 1 && REPLICAS_DEFAULT <= REPLICAS_
 const _: () = assert!(REDIAL_MS_MIN <= REDIAL_MS_MAX);
 const _: () = assert!(PARTITIONS_PER_TOPIC_MAX <= PARTITIONS_MAX);
 const _: () = assert!(2 * (SLICE_WORK + BATCH_WORK_MAX) <= STEP_WORK_MAX);
-// Groups can use up to three slices in one turn: one for the waiting groups, one for the requests before them, and one
-// for the requests after them.
+// Groups can use as many as three slices in one turn: one for the waiting groups, one for the requests that run before
+// those groups, and one for the requests that run after them.
 const _: () = assert!(3 * GROUP_SLICE_WORK <= STEP_WORK_MAX);
 const _: () = assert!(FETCH_BYTES_MAX as usize <= FRAME_BYTES_HARD);
 const _: () = assert!(SHARD_MEMORY_BYTES_MIN >= 2 * SEND_BYTES_MAX);
@@ -302,7 +304,7 @@ pub const REPLICATION_WINDOW_BYTES: usize = 4 << 20;
 /// A leader that cannot reach a quorum for this long stops serving until the quorum is back.
 pub const QUORUM_LOST_AFTER_NS: u64 = 1_000_000_000;
 
-/// Leadership is transferred to a preferred leader only after it has been caught up for this long (5 s).
+/// A preferred leader must have been caught up for this long (5 s) before leadership is transferred to it.
 pub const TRANSFER_CAUGHT_UP_NS: u64 = 5_000_000_000;
 
 /// During a reassignment, the leader pauses appends for at most this long (2 s), so that the new replicas can receive
@@ -320,8 +322,8 @@ pub const LOAD_SMOOTHING_NS: u64 = 30_000_000_000;
 pub const LOAD_WARMUP_NS: u64 = 3_000_000_000;
 const _: () = assert!(LOAD_WARMUP_NS >= 2 * PROGRESS_REPORT_NS);
 
-/// Interval at which the controller considers rebalancing leaders (60 s). It is twice the smoothing time, so that a
-/// measurement barely depends on the load before the previous check.
+/// Interval at which the controller considers rebalancing leaders (60 s). It is twice the smoothing time, so that the
+/// load from before the previous check barely affects a measurement.
 pub const BALANCE_INTERVAL_NS: u64 = 60_000_000_000;
 const _: () = assert!(BALANCE_INTERVAL_NS >= 2 * LOAD_SMOOTHING_NS);
 
@@ -339,27 +341,27 @@ pub const REPAIR_MISS_VALID_NS: u64 = 1_000_000_000;
 /// (2 s).
 pub const REPAIR_RETRY_NS_MAX: u64 = 2_000_000_000;
 
-/// A follower serves readers only if its leader confirmed the commit index within this time (2 s).
+/// A follower serves readers only if its leader last confirmed the commit index at most this long ago (2 s).
 pub const FOLLOWER_READ_AGE_NS_MAX: u64 = 2_000_000_000;
 const _: () = assert!(FOLLOWER_READ_AGE_NS_MAX > 2 * COMMITTED_REPEAT_NS);
 
 /// A leader resends its `LeaderAnnounce` to a follower that has not responded for this long.
 pub const LEADER_ANNOUNCE_RETRY_NS: u64 = 200_000_000;
 
-/// Interval at which a leader asks a follower that reported a full disk whether the disk has space again.
+/// After a follower has reported a full disk, the leader asks at this interval whether the disk has space again.
 pub const FULL_FOLLOWER_RETRY_NS: u64 = 2_000_000_000;
 
 /// Entries in flight to a follower are sent again if the leader hears nothing about them for this long.
 pub const REPLICATION_STALL_NS: u64 = 5_000_000_000;
 
-/// A leader's disk counts as stalled if it has made nothing durable for this many consecutive ticks while a follower's
-/// disk has. That is 2 s for a lane leader and 1 s for the metadata group's leader, which then steps down. Counting
-/// ticks keeps a process pause from looking like a stalled disk.
+/// A leader's disk counts as stalled if, for this many consecutive ticks, it has made nothing durable while a
+/// follower's disk has made progress. That is 2 s for a lane leader, and 1 s for the metadata group's leader. The
+/// leader then steps down. The time is counted in ticks so that a process pause does not look like a stalled disk.
 pub const DISK_STALL_TICKS: u32 = 20;
 
 /// Maximum bytes of entries in one frame to a follower.
 pub const REPLICATION_FRAME_BYTES: usize = 1 << 20;
 
-/// Interval at which replicas resend messages that may have been lost, and at which shards that share lanes send
-/// heartbeats.
+/// Interval at which replicas resend messages that may have been lost. Shards that share lanes also send heartbeats at
+/// this interval.
 pub const REPLICA_TICK_MS: u64 = 100;

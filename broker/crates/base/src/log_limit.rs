@@ -1,4 +1,4 @@
-//! [`LogLimit`]: keeps clients and persistent faults from flooding the broker's log with one kind of line.
+//! [`LogLimit`]: rate-limits one kind of log line, so that neither a client nor a persistent fault can flood the broker's log.
 
 use crate::io::time::{Monotonic, Nanos};
 

@@ -25,7 +25,8 @@ pub fn offsets_in(index: u64, mut bits: u64) -> impl Iterator<Item = Offset> {
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OffsetSet {
-    /// Runs of full words, mapping the index of the first word to the index after the last. Runs are never adjacent.
+    /// Runs of full words. The key is the index of a run's first word, and the value is the index after its last word.
+    /// Runs are never adjacent.
     runs: BTreeMap<u64, u64>,
     /// The bits of words that are neither empty nor full, by index.
     words: BTreeMap<u64, u64>,

@@ -1,9 +1,10 @@
-//! Deliberate bugs, one for each rule enforced by a checker in the simulator or in a randomized test. They exist only
-//! in builds with debug assertions. In a release build every check is a constant `false` and costs nothing.
+//! Deliberate bugs. There is one for each rule that a checker enforces, whether in the simulator or in a randomized
+//! test. The bugs exist only in builds with debug assertions. In a release build every check is a constant `false` and
+//! costs nothing.
 
 use std::cell::Cell;
 
-/// The bugs that can be planted. Each variant says what goes wrong, and which checker rule that violates.
+/// The bugs that can be planted. Each variant says what goes wrong, and which checker rule the bug violates.
 ///
 /// Every bug adds a dead branch that readers of the broker's code must skip, so each rule gets only one bug. Other ways
 /// to break the rule are covered by ordinary tests.
@@ -19,16 +20,16 @@ pub enum Bug {
     /// A new segment is used before its directory entry is durable. Checked by `check/history.rs` (I1): an acknowledged
     /// record is still there after a power cut.
     DirectoryNotSynced,
-    /// Recovery treats corruption below the durable LSN as a torn tail, and truncates. Checked by `check/history.rs`
-    /// (I1): a damaged record produces a typed error instead of vanishing.
+    /// Recovery treats corruption below the durable LSN as a torn tail, and truncates the log. Checked by
+    /// `check/history.rs` (I1): a damaged record produces a typed error instead of vanishing.
     CorruptionTruncated,
     /// Retention deletes a segment that is still needed. Checked by `check/history.rs` (I1): the log start offset moves
-    /// past expired records only.
+    /// past a record only if that record has expired.
     RetentionTooEager,
-    /// A broker expires records using a clock that is ahead of the other brokers'. Checked by `check/history.rs` (I33),
-    /// with `--wrong-clocks`: no record expires before its time.
+    /// A broker expires records by its own clock, although that clock is ahead of the other brokers' clocks. Checked by
+    /// `check/history.rs` (I33), with `--wrong-clocks`: no record expires before its time.
     OwnClockTrusted,
-    /// A produce is acknowledged as durable when it is written, before the fsync. Checked by `check/mod.rs` (I2): a
+    /// A batch is acknowledged as durable as soon as it is written, before the fsync. Checked by `check/mod.rs` (I2): a
     /// batch is on disk before its acknowledgment is sent.
     AckBeforeFlush,
     /// Fetches serve records that are not yet committed. Checked by `check/mod.rs` (I3): consumers get only committed
@@ -48,7 +49,7 @@ pub enum Bug {
     /// Recovery keeps a torn write group, and reports its missing part as corrupt. Checked by `sweep/expected.rs` (I9):
     /// a crash is never mistaken for corruption.
     TornTailKept,
-    /// Bodies whose checksum is wrong are accepted and served. Checked by `check/disks.rs` and `sweep/flips.rs` (I10):
+    /// Bodies with a wrong checksum are accepted and served. Checked by `check/disks.rs` and `sweep/flips.rs` (I10):
     /// damaged bytes are neither written nor served.
     BodyChecksumNotChecked,
     /// Recovery treats any block as a write group if the expected entry seems to begin there. Checked by
@@ -57,18 +58,18 @@ pub enum Bug {
     /// A write group's padding keeps the previous contents of the buffer. Checked by `check/disks.rs`: old contents of
     /// memory never reach a disk.
     PaddingNotZeroed,
-    /// An erasure skips reused files, which still have old bytes after their write groups. Checked by
-    /// `check/placement.rs` (I16): after an erasure, no file has a record of the deleted topic.
+    /// An erasure skips reused files, which still contain old bytes beyond their last write group. Checked by
+    /// `check/placement.rs` (I16): after an erasure, no file contains any of the deleted topic's records.
     ErasureSkipsReusedFiles,
     /// An index entry covers only its first batch, although more batches belong to it. Checked by `world/damage.rs`
-    /// (I23): no read scans a segment with an intact index.
+    /// (I23): if a segment's index is intact, no read has to scan that segment.
     IndexEntryTooShort,
-    /// A lookup by timestamp compares append times. Checked by `check/history.rs`: a search by timestamp skips no
+    /// A lookup by timestamp compares append times. Checked by `check/history.rs`: a search by timestamp never skips a
     /// matching record.
     LookupByAppendTime,
 
     // Memory, disk space and work.
-    /// The error reply of an overloaded shard is not sent. Checked by `check/answers.rs` (I12): each request gets a
+    /// An overloaded shard does not send its error reply. Checked by `check/answers.rs` (I12): each request gets a
     /// reply, or its connection closes.
     RefusalDropped,
     /// Requests are admitted without regard to the memory budget. Checked by `check/memory.rs` (I12): a shard stays
@@ -77,31 +78,32 @@ pub enum Bug {
     /// The buffer of an incomplete frame is not released when its connection closes. Checked by `check/memory.rs`
     /// (I12): a stopped shard holds no buffer.
     SlotLeaked,
-    /// A log that stops leaves one of its files open. Checked by `check/memory.rs` (I12): a stopped shard has no open
-    /// file.
+    /// When a log stops, it leaves one of its files open. Checked by `check/memory.rs` (I12): a stopped shard has no
+    /// open file.
     StoppedLogKeepsFile,
     /// A full disk rejects group and queue state, although the disk reserve has space. Checked by `check/reserve.rs`
     /// (I13): groups and queues keep working while the disk reserve has space.
     StateRefusedOnFullDisk,
-    /// After a disk was full, the broker never tries again to allocate a segment. Checked by `world/ending.rs` (I14):
-    /// every lane accepts writes after the faults have ended.
+    /// Once a disk has been full, the broker never retries the allocation of a segment. Checked by `world/ending.rs`
+    /// (I14): every lane accepts writes after the faults have ended.
     FullDiskNeverRetried,
-    /// All accounts run out of memory together, regardless of which one holds it. Checked by `check/neighbours.rs`
-    /// (I24): an account that holds little is not rejected.
+    /// All accounts run out of memory together, regardless of which account holds the memory. Checked by
+    /// `check/neighbours.rs` (I24): an account that holds little is not rejected.
     AccountsShareOneBound,
     /// A step keeps running until no work is left, however long that takes. Checked by `check/work.rs` (I25): a step
     /// does at most `STEP_WORK_MAX` of work.
     SliceNeverEnds,
 
     // Replication and elections.
-    /// A new leader starts leading although it cannot read all entries up to the position for which it was elected.
-    /// Checked by `replica/src/tests/world.rs` (I1): a leader has every committed entry.
+    /// A new leader starts leading although it cannot read its log up to the position for which it was elected. Checked
+    /// by `replica/src/tests/world.rs` (I1): a leader has every committed entry.
     LeaderWithMissingEntries,
-    /// A leader is elected without a quorum of the replica set from before the last reassignment. Checked by
-    /// `controller/src/fence/tests.rs` (I1): an elected replica has everything that any quorum may have committed.
+    /// A leader is elected without a quorum of the previous replica set, the one that the last reassignment replaced.
+    /// Checked by `controller/src/fence/tests.rs` (I1): an elected replica has everything that any quorum may have
+    /// committed.
     PreviousReplicasNotAsked,
-    /// A leader commits entries that are durable only on itself. Checked by `check/commits.rs` (I2): a committed entry
-    /// is on a quorum of disks.
+    /// A leader commits entries that are durable only on its own disk. Checked by `check/commits.rs` (I2): a committed
+    /// entry is on a quorum of disks.
     MinorityCommits,
     /// A replica serves readers although it has no leader in the current epoch, or has had no contact with the leader
     /// for too long. Checked by `check/readers.rs` (I3): a replica serves only in the epoch that it has promised.
@@ -111,12 +113,12 @@ pub enum Bug {
     /// once.
     LeaderResumes,
     /// A follower acknowledges entries before it has compared its log with the leader's. Checked by `check/epochs.rs`
-    /// (I7): a follower acknowledges only entries that equal its leader's.
+    /// (I7): a follower acknowledges an entry only if it matches the leader's entry.
     AckBeforeLogComparison,
     /// A follower truncates entries that it has acknowledged in the leader's current epoch. Checked by
     /// `replica/src/tests/world.rs` (I8): no committed entry is truncated.
     AckedEntriesTruncated,
-    /// An empty disk under an existing broker id counts in lane elections before it has copied the lanes' entries.
+    /// A broker that returns with an empty disk counts in lane elections before it has copied the lanes' entries.
     /// Checked by `world/swapped_disks.rs` (I18): a replica that has lost its disk is not treated as complete.
     EmptyDiskVotes,
     /// A leader reports a partition's end offset without confirming its leadership with a quorum. Checked by
@@ -130,7 +132,7 @@ pub enum Bug {
     /// A checkpoint of the metadata group's log drops entries that its snapshot does not contain. Checked by
     /// `controller/src/raft/tests/rig.rs`: a member's disk has all entries of its log.
     CheckpointForgetsTail,
-    /// Healing removes a lost replica without a replacement. Checked by `check/healing.rs` (I26): no lane loses a
+    /// Healing removes a lost replica without replacing it. Checked by `check/healing.rs` (I26): no lane loses a
     /// replica.
     HealingDropsCopyFirst,
     /// Healing replaces a broker as soon as it is absent. Checked by `check/healing.rs` (I26): a broker that returns
@@ -140,25 +142,25 @@ pub enum Bug {
     /// depends on a dead broker.
     HealingForgetsLane,
     /// Topics without a pool are also placed in pool lanes. Checked by `check/pools.rs`: a lane that was created for a
-    /// pool has only that pool's topics.
+    /// pool holds only that pool's topics.
     PlacementIgnoresPools,
 
     // Consumer groups.
     /// A member of a group gains a partition that another member still owns. Checked by `check/groups.rs`: a partition
     /// has one owner.
     OwnedPartitionGranted,
-    /// A closed connection removes its members without a grace period. Checked by `check/groups.rs`: a member stays in
-    /// its group until its lease expires.
+    /// When a connection closes, its members are removed without a grace period. Checked by `check/groups.rs`: a member
+    /// stays in its group until its lease expires.
     NoReconnectGrace,
-    /// A commit with an earlier epoch of the member is accepted. Checked by `check/groups.rs` (I11): a stale member
-    /// commits nothing.
+    /// A commit is accepted although it carries an outdated member epoch. Checked by `check/groups.rs` (I11): a stale
+    /// member commits nothing.
     StaleEpochCommits,
     /// A new coordinator forgets committed offsets. Checked by `check/groups.rs` (I11): a committed offset never moves
     /// backward.
     OffsetsNotReplayed,
     /// A commit stores the offset after the requested one. Checked by `check/groups.rs`: a group skips no record.
     CommitOneTooHigh,
-    /// The removal of a member starts no rebalance. Checked by `workload/groups.rs`: no group is stuck after the
+    /// Removing a member does not trigger a rebalance. Checked by `workload/groups.rs`: no group is stuck after the
     /// faults.
     OrphansNotReassigned,
 
@@ -172,7 +174,7 @@ pub enum Bug {
     /// A rejected record is finished without being copied to the dead-letter topic. Checked by `check/queues.rs` (I17):
     /// a finished record was accepted, or has a dead letter.
     DeadLetterDropped,
-    /// The log start offset of a topic with the `queue` policy moves past the first unfinished job. Checked by
+    /// In a topic with the `queue` policy, the log start offset moves past the first unfinished job. Checked by
     /// `check/queues.rs` (I17): a job stays in the log until it is finished.
     UnfinishedJobRemoved,
     /// A record is delivered more often than its queue's limit allows. Checked by `check/queues.rs`: delivery counts
@@ -195,11 +197,11 @@ pub enum Bug {
     /// The responses to two Produce requests from a Kafka client are swapped. Checked by `workload/kafka/client.rs`:
     /// responses come in the order of their requests.
     KafkaAnswersOutOfOrder,
-    /// A Kafka client's commit of a lower offset is confirmed, and changes nothing. Checked by `check/kafka_groups.rs`
-    /// (I11): the last commit wins.
+    /// When a Kafka client commits a lower offset, the broker confirms the commit but changes nothing. Checked by
+    /// `check/kafka_groups.rs` (I11): the last commit wins.
     LowerKafkaCommitIgnored,
-    /// An acknowledgment that names no lease ends any worker's lease. Checked by `check/share_groups.rs` (I17): a lease
-    /// has one holder.
+    /// If an acknowledgment does not name a lease, it ends the current lease, whichever worker holds it. Checked by
+    /// `check/share_groups.rs` (I17): a lease has one holder.
     OtherWorkersAnswerAccepted,
 
     // Access control.
@@ -212,14 +214,14 @@ pub enum Bug {
     /// A request keeps waiting after its session has lost permission to read. Checked by `check/access.rs` (I21): a
     /// revocation cancels waiting requests.
     WaitingReadNotEnded,
-    /// A connection stays open after its password was changed or deleted. Checked by `check/access.rs` (I21): a
-    /// revocation closes open connections.
+    /// A connection stays open after the password that it logged in with was changed or deleted. Checked by
+    /// `check/access.rs` (I21): a revocation closes open connections.
     RevokedLoginKept,
 
     // Transactions.
-    /// The client reports a commit as aborted if its last attempt definitely failed, although the response to an
-    /// earlier attempt was lost. Checked by `check/transactions.rs` (T1): a transaction has the outcome that its client
-    /// reports.
+    /// The client reports a commit as aborted because the last attempt definitely failed, even though the response to
+    /// an earlier attempt was lost. Checked by `check/transactions.rs` (T1): a transaction has the outcome that its
+    /// client reports.
     RetryForgetsLostAnswer,
     /// The client sends a batch without removing its expired records. Checked by `check/deadlines.rs`: a record that
     /// has not been sent by its deadline is never sent.
@@ -230,25 +232,27 @@ pub enum Bug {
     /// An aborted record supersedes a committed one with the same key. Checked by `check/transactions.rs` (T2): the
     /// last committed value of each key is kept.
     AbortedRecordSupersedes,
-    /// The coordinator accepts a request to end a transaction from a connection that the producer has replaced. Checked
-    /// by `check/transactions.rs` (T3): no message of one transaction ends another.
+    /// The coordinator accepts a request to end a transaction, although the request came over a connection that the
+    /// producer has since replaced. Checked by `check/transactions.rs` (T3): a message that belongs to one transaction
+    /// never ends another transaction.
     NoConnectionFence,
-    /// A member gets a partition whose offset a transaction is about to commit. Checked by `check/transactions.rs`
-    /// (T4): only one committed transaction consumes an input. Tested by a named scenario, not by seeds.
+    /// A member is granted a partition while a transaction is about to commit an offset for that partition. Checked by
+    /// `check/transactions.rs` (T4): only one committed transaction consumes an input. Tested by a named scenario, not
+    /// by seeds.
     GrantDespiteStagedOffset,
     /// A lane appends a transactional batch without asking the coordinator. Checked by
     /// `workload/transactions/auditor.rs` (T5): no transaction stays open in a lane.
     AppendBeforeJoin,
 
     // The bucket and restores.
-    /// A leader uploads entries that no quorum has. Checked by `check/bucket.rs` (I27): a pack has only committed
-    /// batches. Tested by a named scenario, not by seeds.
+    /// A leader uploads entries that a quorum has not yet stored. Checked by `check/bucket.rs` (I27): a pack contains
+    /// only committed batches. Tested by a named scenario, not by seeds.
     UploadsUncommitted,
     /// Objects that are newer than the oldest restore point are deleted as unused. Checked by `check/bucket.rs` (I28):
     /// no object is deleted while a lane needs it. Tested by a named scenario, not by seeds.
     SweepsUnfinishedUpload,
-    /// A repair lists the packs of a cluster that a restore has superseded. Violates I27: eviction changes no response.
-    /// Tested by a named scenario, not by seeds.
+    /// A repair lists the packs of a cluster that a restore has superseded. Violates I27: eviction never changes a
+    /// response. Tested by a named scenario, not by seeds.
     RepairListsForeignPack,
     /// A transactional producer from before a restore can continue its transaction. Checked by `check/transactions.rs`
     /// (I30): a transaction is either complete or absent after a restore. Tested by a named scenario, not by seeds.

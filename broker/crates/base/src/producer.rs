@@ -15,8 +15,8 @@ pub struct ProducerEpoch {
 
 fields!(ProducerEpoch { id, epoch } if |producer| producer.epoch <= PRODUCER_EPOCH_MAX);
 
-/// Whether this account was established by a login. Any other account may change between a batch and its retry, for
-/// example if the client's address changes.
+/// Whether this account was established by a login. Without a login, a client's account may change between a batch and
+/// its retry, for example if the client's address changes.
 #[inline]
 pub fn is_proved(account: &Account) -> bool {
     matches!(account, Account::User(_) | Account::Reserve)
@@ -24,7 +24,7 @@ pub fn is_proved(account: &Account) -> bool {
 
 /// Whether a producer id's state belongs to a different principal than the sender of a request.
 ///
-/// Always false for state from before cluster version 3, or from before the cluster had a key.
+/// Always false if the state was created before cluster version 3, or before the cluster had a key.
 #[inline]
 pub fn is_foreign(owner: &Account, sender: &Account) -> bool {
     is_proved(owner) && is_proved(sender) && owner != sender

@@ -1,7 +1,7 @@
-//! The record with which a partition's leader tells the cleaners of all replicas that they may remove finished jobs.
+//! The record that allows finished jobs to be removed. A partition's leader writes it for the cleaners on all replicas.
 //!
-//! It is stored in the partition's state partition, among the queues' records, and is the only record there that the
-//! log reads.
+//! The record is stored in the partition's state partition, among the queues' records. It is the only record there that
+//! the log itself reads.
 
 use std::ops::Range;
 
@@ -12,13 +12,13 @@ use crate::offset_set::{OffsetSet, WORD};
 
 /// The record's key, which is not a valid queue name.
 pub const KEY: &str = "#removed";
-/// The format of all records of a state partition, and the tag of the removed-jobs record.
+/// The format number that all records in a state partition share, and the tag of the removed-jobs record.
 pub const FORMAT: u8 = 1;
 pub const TAG: u8 = 16;
 /// Maximum number of runs or words in one record, which keeps the record below 8 KiB.
 const ITEMS_MAX: usize = 500;
 
-/// Offsets that every queue on their partition has finished. Queues created later also treat them as finished.
+/// Offsets that have been finished by every queue on the partition. Queues created later also treat them as finished.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RemovedJobs {
     runs: Vec<Range<Offset>>,

@@ -1,7 +1,8 @@
 //! Adds lanes to a cluster, either for new cores or for a large number of partitions.
 //!
 //! As with the initial lanes ([`super::boot`]), the leader is given and the other replicas rotate from lane to lane.
-//! Those replicas go first to racks without a replica, and then to the brokers with the fewest replicas per core.
+//! For those replicas, racks that have no replica of the lane are preferred, and then brokers that have the fewest
+//! replicas per core.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,14 +21,15 @@ use super::usage::Usage;
 
 /// Lanes are added once every lane has this many partitions.
 const FULL_LANE_PARTITIONS: u32 = 256;
-/// Lanes are added for partitions only up to this total, because each lane costs extra fsyncs.
+/// Once this many lanes exist, no more are added just because there are many partitions. The limit exists because each
+/// lane costs extra fsyncs.
 const LANES_FOR_PARTITIONS_MAX: usize = 48;
-/// While some shards lead no lane, the number of lanes doubles when they reach this many partitions on average.
+/// As long as any shard leads no lane, the number of lanes doubles whenever the lanes average this many partitions.
 const SPREAD_AT_PARTITIONS: usize = 64;
 /// Maximum number of lanes that [`spread`] adds in one command. Each new lane costs a scan of all lanes.
 const SPREAD_LANES_MAX: usize = 64;
-/// Free space that [`spread`] requires per replica, unless its segments are smaller. This is enough for the first
-/// segments.
+/// Free space that [`spread`] requires per replica, unless the segments are smaller. This is enough for a replica's
+/// first segments.
 const SPREAD_BYTES_PER_REPLICA: u64 = 32 << 20;
 
 /// Replication factor of a new lane: the configured number, capped at the size of the largest current replica set.
@@ -39,12 +41,13 @@ pub(crate) fn replication_factor(state: &State) -> usize {
     crate::replicas_possible(wanted, most)
 }
 
-/// Returns the operation that gives each of the broker's shards a lane to lead, if the broker has gained shards. Only
-/// the first [`FIRST_LANES_MAX`] ordinary shards of each broker count, and the rest are left to [`for_topic`].
+/// If the broker has gained shards, returns the operation that gives each of its shards a lane to lead. Only the first
+/// [`FIRST_LANES_MAX`] ordinary shards of each broker count, and the rest are left to [`for_topic`].
 ///
-/// No lanes are added if the cluster already has as many lanes as counted shards, and a lane maps to each of this
-/// broker's counted shards. It does not matter then which brokers lead those lanes. A broker without replicas gets no
-/// lanes either. Such a broker is new or about to be removed, so it is left to the operator.
+/// No lanes are added if two conditions hold: the cluster already has as many lanes as counted shards, and each of this
+/// broker's counted shards has a lane that maps to it. In that case, it does not matter which brokers lead those lanes.
+/// No lanes are added for a broker without replicas either. Such a broker is new or about to be removed, so it is left
+/// to the operator.
 pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation> {
     let wanted =
         |record: &BrokerRecord| usize::from(record.layout().ordinary_shards().min(FIRST_LANES_MAX));
@@ -58,7 +61,7 @@ pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation
     let others =
         state.brokers().filter(|other| other.id != broker.id && has_replicas(state, other.id));
     let has_enough = state.lanes_for(None).count() >= others.chain([broker]).map(wanted).sum();
-    // Check which shards the ordinary lanes map to, because all lanes of a shard may have been given to pools.
+    // Check which shards the ordinary lanes map to, because a shard may have lost all of its lanes to pools.
     let reached: BTreeSet<_> = state.lanes_for(None).map(|lane| lane.shard_in(layout)).collect();
     if has_enough && reached.len() >= wanted(broker) {
         return None;
@@ -73,11 +76,11 @@ pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation
     Some(Operation::AddLanes { broker: broker.id, up_to })
 }
 
-/// Returns the command that gives lanes to more shards, before an ordinary topic grows to the given total number of
-/// partitions.
+/// Called before an ordinary topic grows to the given total number of partitions. Returns the command that adds lanes
+/// on more shards.
 ///
-/// A large host starts with few lanes, so that its partitions share fsyncs. But a partition never changes its lane, so
-/// a topic can use all cores only if their lanes exist first.
+/// A large host starts with few lanes, so that its partitions share fsyncs. But a partition never moves to another
+/// lane, so a topic can use all cores only if those cores have lanes before the partitions are created.
 pub fn for_topic(
     state: &State,
     observed: Observed<'_>,
@@ -97,8 +100,9 @@ pub fn for_topic(
     spread(state, observed.usage, limits, &brokers, None, useful.min(shard_total(&brokers, None)))
 }
 
-/// Returns the command that brings the number of lanes in a pool, or of ordinary lanes, closer to `wanted`. Returns
-/// `None` if there are enough lanes, or too few brokers or too little disk space.
+/// Returns the command that brings a lane count closer to `wanted`. The count covers either one pool's lanes or the
+/// ordinary lanes. Returns `None` if there are already enough lanes, if there are too few brokers, or if there is too
+/// little disk space.
 pub(crate) fn spread(
     state: &State,
     usage: &Usage,
@@ -137,8 +141,8 @@ pub(crate) fn spread(
     have_room(state, usage, pool, brokers, &lanes, bytes).then(|| command(first, lanes))
 }
 
-/// Picks the broker on which the new lane's shard leads the fewest lanes. Ties go to the broker that leads the fewest
-/// lanes per core.
+/// Picks the broker where the shard for the new lane currently leads the fewest lanes. Ties go to the broker that leads
+/// the fewest lanes per core.
 fn next_leader<'a>(
     state: &State,
     brokers: &[&'a BrokerRecord],
@@ -165,8 +169,8 @@ fn has_replicas(state: &State, broker: BrokerId) -> bool {
     state.lanes().iter().any(|lane| lane.replica(broker).is_some())
 }
 
-/// The brokers that get the lanes of a pool or of [`for_topic`]. Unlike [`settled_brokers`], this never waits for an
-/// absent broker.
+/// The brokers that receive new lanes, when lanes are added for a pool or by [`for_topic`]. Unlike [`settled_brokers`],
+/// this never waits for an absent broker.
 ///
 /// A single absent broker is included too, because the lanes have a quorum without it. Otherwise a topic that is
 /// created during a rolling restart would permanently miss that broker's cores and rack.
@@ -189,7 +193,8 @@ pub(crate) fn brokers_for_new_lanes<'a>(
     brokers
 }
 
-/// The brokers that get the lanes added for partitions. Returns `None` while one of them is absent.
+/// The brokers that receive new lanes, when lanes are added because there are many partitions. Returns `None` while any
+/// of these brokers is absent.
 fn settled_brokers<'a>(state: &'a State, observed: Observed<'a>) -> Option<Vec<&'a BrokerRecord>> {
     let has_replicas = |broker: &&BrokerRecord| has_replicas(state, broker.id);
     let brokers: Vec<&BrokerRecord> = match observed.cluster {
@@ -231,8 +236,8 @@ pub struct LaneLimits {
 
 /// Returns the command that gives every shard one more lane to lead, if all lanes are full of partitions.
 ///
-/// A partition never changes its lane, so partitions can spread to cores and brokers that are added later only if
-/// enough lanes exist when the partitions are created.
+/// A partition never moves to another lane. So enough lanes must exist when partitions are created, or those partitions
+/// cannot spread to cores and brokers that are added later.
 pub fn for_many_partitions(
     state: &State,
     observed: Observed<'_>,

@@ -1,7 +1,7 @@
 //! Decides when empty data directories may replace a broker's previous ones. This is pure logic without I/O.
 //!
-//! Admitting a new incarnation of a broker id permanently retires the previous incarnation, which must therefore be
-//! unreachable and not needed for any quorum.
+//! Admitting a new incarnation of a broker id permanently retires the previous incarnation. The previous incarnation
+//! must therefore be unreachable, and no quorum may depend on it.
 //!
 //! ```text
 //! hello with a claim ─► admitted ─► registered ─► gets a snapshot with that registration, and votes on the metadata
@@ -26,13 +26,13 @@ use super::supervision::PROGRESS_VALID_FOR;
 /// was running have expired.
 const SILENCE_MIN: Nanos = Nanos::from_secs(5);
 
-/// How long empty brokers wait before founding a cluster. A running member of an existing cluster dials them within
-/// this time: a failed attempt takes a second, and is followed by a backoff.
+/// How long empty brokers wait before founding a cluster. If a cluster already exists, its running members will dial
+/// the empty brokers within this time, which allows for a failed attempt of one second plus the backoff after it.
 pub const FOUNDING_DELAY: Nanos = Nanos::from_millis(REDIAL_MS_MAX + 1_500);
 
 const _: () = assert!(SILENCE_MIN.0 > PROGRESS_VALID_FOR.0);
 
-/// Why empty directories have not been admitted yet, as far as any broker can tell.
+/// Why empty directories have not been admitted yet, based on information that every broker has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AdmissionWait {
     NoClusterVersion,
@@ -110,7 +110,7 @@ fn has_restore_point(state: &State) -> bool {
     state.bucket().is_some_and(|record| record.has_own_point())
 }
 
-/// Whether the lane has a replica on this broker, and cannot be served without it.
+/// Whether the lane has a replica on this broker, and cannot be served without that replica.
 fn waits_for(lane: &LaneRecord, id: BrokerId) -> bool {
     let is_there = voting_replicas(lane).any(|replica| replica.broker == id);
     is_there && (!lane.is_replicated() || lane.leader.is_none())
@@ -133,9 +133,9 @@ pub fn is_every_replica_available(
     waiting.flat_map(voting_replicas).all(|replica| replica.broker == id || answers(replica.broker))
 }
 
-/// Returns the command that admits this incarnation, if the controller leader determines that this is possible now.
-/// `accepts_loss` means that the operator accepts losing the records that only the previous incarnation had, in the
-/// lanes that are waiting for it.
+/// Returns the command that admits this incarnation, if the controller leader finds that admission is possible now.
+/// `accepts_loss` applies to the lanes that are waiting for the previous incarnation. It means that the operator
+/// accepts losing the records that only that incarnation had.
 pub(super) fn command(
     state: &State,
     id: BrokerId,
@@ -148,8 +148,8 @@ pub(super) fn command(
         return Err(Outcome::Applied);
     }
 
-    // Only the lanes' quorums need checking, not the metadata's. If this command commits while the previous incarnation
-    // is unreachable, that proves that the metadata group has a quorum without it.
+    // Only the lanes' quorums need checking, not the metadata group's quorum. If this command commits while the
+    // previous incarnation is unreachable, then the metadata group evidently has a quorum without that incarnation.
     let is_possible = if state.is_removed(id) {
         !cluster.members.all().contains(&member_id(id))
     } else {
@@ -167,7 +167,8 @@ pub(super) fn command(
     }
 }
 
-/// Whether the broker counts toward no quorum of the lane, or a quorum of the other replicas has caught up.
+/// True if the broker does not count toward any of the lane's quorums, or if enough other replicas have caught up to
+/// form a quorum.
 fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>) -> bool {
     let LiveCluster { failover, now, .. } = cluster;
     let previous = lane.previous_replicas.as_deref().unwrap_or_default();
@@ -175,8 +176,8 @@ fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>)
         return true;
     }
     let Some(progress) = failover.progress(lane, now) else { return false };
-    // `needed` is the end of the log in the leader's previous progress report. The previous incarnation was already
-    // unreachable at that time, so it cannot have acknowledged anything above `needed`.
+    // `needed` is the log end that the leader gave in its previous progress report. The previous incarnation was
+    // already unreachable at that time, so it cannot have acknowledged anything above `needed`.
     let Some(needed) = failover.earlier_end(lane.id) else { return false };
 
     let has_caught_up = |replica: &&LaneReplica| {

@@ -1,8 +1,9 @@
-//! Automatic balancing of lane leaders by load. At each check, the controller leader transfers at most one lane from an
-//! overloaded core to another broker. This is pure logic that takes facts and returns at most one command.
+//! Automatically balances lane leaders according to their load. At each check, the controller leader transfers at most
+//! one lane from an overloaded core to another broker. This is pure logic that takes facts and returns at most one
+//! command.
 //!
-//! It compares cores, not brokers. A lane's number determines its shard, so two busy lanes can share one core while the
-//! next is idle.
+//! The balancer compares cores, not brokers. A lane's number determines its shard, so two busy lanes can share one core
+//! while the next is idle.
 //!
 //! ```text
 //! core A: 60 + 40    core B: 10    core C: 10    mean 40. A has 90 more than C: above a quarter of the mean
@@ -11,9 +12,9 @@
 //!                                                so nothing changes
 //! ```
 //! Balancing is slow on purpose. It pauses while any lane is being transferred or any load is unknown. An imbalance has
-//! to persist for two checks, and again after each transfer. A transfer works as if an operator had requested it:
-//! nothing is lost, and its target becomes the preferred leader. The same loads can never cause a transfer to be
-//! undone, because the higher load of the two cores has decreased.
+//! to persist for two checks, and the count restarts after each transfer. A transfer works as if an operator had
+//! requested it: nothing is lost, and the target broker becomes the preferred leader. As long as the loads stay the
+//! same, a transfer is never undone, because each transfer reduces the higher of the two cores' loads.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +34,7 @@ use super::state::State;
 pub struct BalanceConfig {
     /// Time between checks.
     pub every: Nanos,
-    /// Smaller differences in load per core are ignored. In bytes per second.
+    /// Differences in load per core are ignored if they are below this many bytes per second.
     pub noise: u64,
 }
 
@@ -95,7 +96,7 @@ type Core = (BrokerId, ShardId);
 /// Loads of all cores and lanes.
 struct LoadDistribution<'a> {
     state: &'a State,
-    /// All cores of the brokers that could lead.
+    /// All cores on the brokers that are eligible to lead.
     cores: BTreeMap<Core, u64>,
     lanes: Vec<LaneCost<'a>>,
 }
@@ -148,7 +149,7 @@ impl<'a> LoadDistribution<'a> {
     /// load, and also exceeds the lowest load by more than a quarter of the mean.
     ///
     /// Returns no cores if the whole cluster is nearly idle, because an operator may then have distributed the lanes by
-    /// count.
+    /// count rather than by load.
     fn overloaded(&self, pool: Option<PoolName>, noise: u64) -> Vec<Core> {
         let mut loads = self.cores.clone();
         loads.retain(|core, _| pool_of(self.state, *core) == pool);

@@ -7,8 +7,8 @@
 //! shard  0   1   0   1 │  0   1   0   1 │  0   1   0   1     on each broker
 //! ```
 //! Each broker leads one block of consecutive lanes. Its shards each lead the same number of lanes, except that on a
-//! large host some lead none at first. A lane's followers are placed on the brokers that have the fewest replicas of
-//! this leader's lanes so far. When a broker fails, its lanes therefore fail over to as many brokers as possible.
+//! large host some lead none at first. A lane's followers are placed on the brokers that so far follow the fewest of
+//! this leader's lanes. When a broker fails, its lanes therefore fail over to as many brokers as possible.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::lane::LaneReplica;
 use super::settings::replicas_possible;
 
 /// Builds the command for these brokers, which are sorted by id. Each broker leads `lanes_per_shard` lanes per shard.
-/// Each lane gets `replicas` replicas, limited by the number of brokers, and rounded down to an odd number.
+/// The replication factor is `replicas`, capped at the number of brokers and then rounded down to an odd number.
 pub fn boot_command(brokers: &[&BrokerRecord], lanes_per_shard: u16, replicas: usize) -> Command {
     let count = replicas_possible(replicas, brokers.len());
     let mut lanes: Vec<Arc<[LaneReplica]>> = Vec::new();
@@ -52,7 +52,7 @@ fn first_lane_count(shards: u16, lanes_per_shard: u16) -> u32 {
     u32::from(used_shards * LANES_PER_SHARD_DEFAULT.min(FIRST_LANES_MAX / used_shards))
 }
 
-/// A broker, with the number of replicas that it has been given in one leader's lanes.
+/// A broker, together with the number of replicas that it holds so far in one leader's lanes.
 struct Follower<'a> {
     broker: &'a BrokerRecord,
     replicas: u32,
@@ -62,8 +62,8 @@ struct Follower<'a> {
 }
 
 /// Chooses the replicas of a lane, starting with the leader. Each follower comes from a rack that has the fewest
-/// replicas of this lane. Among those brokers, the one with the fewest replicas of this leader's lanes per core is
-/// chosen.
+/// replicas of this lane. Within those racks, this picks the broker that follows the fewest of this leader's lanes,
+/// relative to its number of cores.
 fn choose<'a>(
     leader: &'a BrokerRecord,
     followers: &mut [Follower<'a>],
@@ -89,8 +89,8 @@ fn choose<'a>(
     set
 }
 
-/// The directory for an initial replica, given its zero-based lane number. The lanes of one shard are `shards` apart,
-/// and this formula spreads them over the directories.
+/// The directory for an initial replica, given its zero-based lane number. The numbers of one shard's lanes are
+/// `shards` apart, and this formula spreads those lanes over the directories.
 fn directory_for(broker: &BrokerRecord, lane: u32) -> DirectoryId {
     let shards = u32::from(broker.shards);
     let turn = lane / shards + lane % shards;

@@ -19,13 +19,13 @@ use crate::nodes::KafkaEndpoint;
 
 /// Flag in the encoded cluster version, set if the record's options follow.
 const WITH_OPTIONS: u16 = 1 << 15;
-/// Flag in the encoded cluster version, also set if the options end with pools.
+/// A second flag in the encoded cluster version, set if the options end with pools.
 const WITH_POOLS: u16 = 1 << 14;
 
 /// The address of a broker that has not registered yet, see [`BrokerRecord::awaited`].
 pub const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// A broker as it registered itself.
+/// The information that a broker supplied when it registered.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokerRecord {
     /// The broker's id, which is never 0.
@@ -42,15 +42,15 @@ pub struct BrokerRecord {
     pub kafka: Option<KafkaEndpoint>,
     /// Number of shards, from 1 to `SHARDS_MAX`. It can change when the process restarts.
     pub shards: u16,
-    /// The broker's data directories, sorted. 1 to `DISKS_MAX`. A replica may still be assigned to a directory that the
-    /// broker has lost.
+    /// The broker's data directories, sorted. There are 1 to `DISKS_MAX` of them. A replica may still be assigned to a
+    /// directory that the broker has lost.
     pub directories: Arc<[DirectoryId]>,
     /// Generation of the broker's disks, used to detect a disk restored from an old copy. The broker increments the
-    /// generation periodically, but only once the metadata has the previous value.
+    /// generation periodically, but only once the previous value is stored in the metadata.
     pub age: u32,
     /// The highest cluster version that the broker's program supports.
     pub cluster_version: u16,
-    /// The broker's optional settings, which are empty in the first registration of a new broker.
+    /// The broker's optional settings. They are empty when a new broker first registers.
     pub options: BrokerOptions,
 }
 
@@ -63,7 +63,7 @@ pub struct BrokerOptions {
     /// The broker's `tls.principal`, or `None` if the broker has no `tls.client_ca`.
     pub naming: Option<CertificateNaming>,
     pub listeners: Listeners,
-    /// The pools occupy the broker's last shards. Registered since cluster version 4.
+    /// The broker's pools, which occupy its last shards. Brokers register their pools from cluster version 4 on.
     pub pools: Vec<Pool>,
 }
 
@@ -86,8 +86,9 @@ impl BrokerRecord {
         }
     }
 
-    /// Creates the placeholder record for a broker of a recovered cluster, which stands until the broker registers
-    /// itself. The record has no address, so the other brokers can find that broker only through their configuration.
+    /// Creates a placeholder record for a broker in a recovered cluster. The placeholder remains until the broker
+    /// registers itself. The record has no address, so the other brokers can find that broker only through their
+    /// configuration.
     pub fn awaited(
         id: BrokerId,
         incarnation: Incarnation,

@@ -30,11 +30,11 @@ pub struct BucketRecord {
     pub url: Box<str>,
     pub settings: BucketSettings,
     pub role: BucketRole,
-    /// The generation most recently claimed by this cluster, or by the cluster that it was created from. 0 if there is
-    /// none.
+    /// The most recent generation that was claimed, either by this cluster or by the cluster that it was created from.
+    /// 0 if there is none.
     pub generation: u64,
     /// A random id that was generated for the bucket's first claim. Despite its type, it is not the id of a cluster.
-    /// Only a bucket with this id has the objects that the lanes refer to.
+    /// Only a bucket with this id contains the objects that the lanes refer to.
     pub founder: ClusterId,
     pub points: Points,
     /// While set, no restore point expires and no object is deleted.
@@ -45,7 +45,7 @@ pub struct BucketRecord {
 /// The tiered storage settings. All times are in ms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BucketSettings {
-    /// How long records stay on local disks, unless their topic overrides it.
+    /// How long records stay on local disks, unless their topic overrides this setting.
     pub local_retention_ms: u64,
     pub point_interval_ms: u64,
     pub points_kept_ms: u64,
@@ -66,8 +66,8 @@ pub enum BucketRole {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Consent {
     None,
-    /// This cluster takes the bucket away from its current owner, which is a copy of this cluster or a cluster restored
-    /// from it. The bucket may also be missing objects.
+    /// This cluster takes the bucket away from the current owner. That owner is a copy of this cluster, or was restored
+    /// from this cluster. The bucket may also be missing objects.
     TakeOver,
     /// Occurs only in metadata from release 0.4.0, and allows nothing.
     StartEmpty,
@@ -79,7 +79,7 @@ pub struct Points {
     /// restore point's object may not exist.
     pub number: u64,
     pub attempt: u64,
-    /// The newest restore point, or `None` until this generation has one.
+    /// The newest restore point, or `None` if this generation has no restore point yet.
     pub newest: Option<StoredPoint>,
     /// Metadata version at which an operator last requested a restore point.
     pub wanted_at: u64,
@@ -104,20 +104,20 @@ pub struct Inspections {
     pub verified_at: u64,
     /// The nonces of the objects whose loss an operator has accepted.
     pub accepted: Vec<u64>,
-    /// For each lane, the number of the last erasure that is also complete in the bucket, so that no object with the
-    /// erased data remains there.
+    /// For each lane, the number of the last erasure that has also been completed in the bucket. An erasure is complete
+    /// there once no object contains the erased data.
     pub erased: Vec<(LaneId, u64)>,
 }
 
-/// Whether the bucket is known to be intact. Records are evicted from disk only while it is.
+/// Whether the bucket is known to be intact. Records are evicted from disk only while the bucket is known to be intact.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum BucketCondition {
     /// The bucket has not been checked, and another cluster may have deleted objects that this cluster refers to.
     #[default]
     Unchecked,
     Intact,
-    /// If `objects` is empty, the claim is missing. Otherwise `objects` holds the nonces of the defective objects,
-    /// whose repair has to wait for cluster version 4.
+    /// If `objects` is empty, the claim is missing. Otherwise `objects` holds the nonces of the defective objects.
+    /// Those objects cannot be repaired until cluster version 4.
     Damaged {
         finding: Box<str>,
         objects: Vec<u64>,
@@ -145,11 +145,12 @@ pub enum DefectStage {
     /// No record is known to be lost.
     #[default]
     Repairing,
-    /// The objects are packs with records that exist nowhere else. An operator has to decide.
+    /// The objects are packs, and their records exist nowhere else. An operator has to decide what to do.
     Lost,
-    /// The extent of the loss may have changed, so it cannot be accepted until the next repair attempt has finished.
+    /// The extent of the loss may have changed, so the loss cannot be accepted until the next repair attempt has
+    /// finished.
     Rechecking,
-    /// Only restore points older than the newest one need the objects. The bucket counts as intact.
+    /// The objects are needed only by older restore points, not by the newest one. The bucket counts as intact.
     InEarlierPoints,
 }
 
@@ -221,8 +222,8 @@ pub enum Successor {
     ListedPoint {
         number: u64,
     },
-    /// Another writer stored a restore point under a number that this cluster had assigned to one of its own restore
-    /// points.
+    /// This cluster assigned a number to one of its own restore points, but another writer stored a restore point under
+    /// that number.
     ConflictingPoint,
 }
 
@@ -269,7 +270,7 @@ impl BucketRecord {
         !matches!(self.role, BucketRole::ReadOnly { .. })
     }
 
-    /// Whether the cluster's claim is missing, and the cluster is not allowed to rewrite it automatically.
+    /// Whether the cluster's claim is missing, and must not be rewritten automatically.
     pub fn is_emptied(&self) -> bool {
         self.inspections.condition.is_emptied()
     }
@@ -293,7 +294,8 @@ impl BucketRecord {
         self.is_owner() && self.inspections.condition.is_intact()
     }
 
-    /// Whether the bucket may still contain bytes that this lane erasure must remove. A read-only bucket keeps them.
+    /// Whether the bucket may still contain bytes that this lane erasure must remove. If the bucket is read-only, those
+    /// bytes stay in it.
     pub fn awaits_erasure(&self, lane: LaneId, number: u64) -> bool {
         let mut erased = self.inspections.erased.iter();
         self.generation > 0
@@ -302,7 +304,7 @@ impl BucketRecord {
     }
 
     /// Returns the record after a change, or `None` if the change does not apply. `version` is the metadata version
-    /// that includes the change.
+    /// after the change.
     pub(crate) fn changed(
         old: Option<&Self>,
         change: &BucketChange,
@@ -400,7 +402,7 @@ impl BucketRecord {
                 if !self.is_emptied() && !self.inspections.accept_loss() {
                     return false;
                 }
-                // A new generation renews the backups, which may have lost objects too.
+                // A new generation also renews the backups, because they may have lost objects too.
                 let consent = if self.is_emptied() { Consent::StartEmpty } else { Consent::None };
                 self.role = BucketRole::Attaching {
                     url: self.url.clone(),
@@ -475,7 +477,7 @@ impl BucketRecord {
         let is_new = self.generation == 0 || self.founder != founder;
         match &mut self.inspections.condition {
             condition if is_new => *condition = BucketCondition::Intact,
-            // Keep a loss visible, because only a verification would find the corrupt bytes again.
+            // Keep reporting a loss, because only a verification could find the corrupt bytes again.
             BucketCondition::Defective(defects)
                 if defects.stage != DefectStage::InEarlierPoints =>
             {
@@ -514,7 +516,7 @@ impl Defects {
 }
 
 impl BucketCondition {
-    /// Whether readers and the newest restore point have all their objects.
+    /// Whether the bucket has every object that readers and the newest restore point need.
     pub fn is_intact(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! A metadata change request from any broker to the controller leader, and its reply.
+//! The request with which any broker asks the controller leader to change the metadata, and the leader's reply.
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 3 | tag u8 | 0 u16 | token u64 | fields
@@ -63,7 +63,7 @@ pub enum Change {
         name: Box<str>,
         partitions: u32,
         configs: TopicConfigs,
-        /// The principal whose quota the partitions count against. `None` for a broker, or for a client without a
+        /// The principal whose quota is charged for the partitions. `None` for a broker, or for a client without a
         /// principal.
         creator: Option<Principal>,
         /// If set, the new partitions go into the same lanes as this topic's partitions.
@@ -88,7 +88,7 @@ pub enum Change {
         /// The owner of the queue. If the topic has to be created, this principal becomes its creator.
         creator: Option<Principal>,
     },
-    /// Records whether a queue of the topic delivers in order by key.
+    /// Records whether any of the topic's queues delivers records in order by key.
     TopicSetOrdered {
         topic: TopicId,
         is_ordered: bool,
@@ -104,7 +104,7 @@ pub enum Change {
         group: Box<str>,
         edits: Vec<GroupConfigEdit>,
     },
-    /// Creates, extends or alters a topic, or alters a group, within the share of an account.
+    /// Creates, extends or alters a topic, or alters a group. The change must stay within the account's share.
     Charged {
         account: Account,
         change: Box<Change>,
@@ -125,7 +125,7 @@ pub enum Change {
         /// Whether the operator accepts losing the records that only the previous directories had.
         accepts_loss: bool,
     },
-    /// An operator's command, or with `check_only` its dry run: see `operation.rs`.
+    /// An operator's command, or a dry run of that command if `check_only` is set. See `operation.rs`.
     Operate {
         operation: Operation,
         check_only: bool,
@@ -144,7 +144,7 @@ pub enum Change {
 /// A change sent to the leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeRequest {
-    /// Chosen by the sender to match the reply, or 0 if no reply is wanted.
+    /// A value that the sender chooses in order to match the reply to the request. 0 if no reply is wanted.
     pub token: u64,
     pub change: Change,
 }
@@ -158,14 +158,14 @@ pub struct ChangeReply {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ChangeResult {
-    /// The result, and the version of the state in which it takes effect.
+    /// The result, together with the state version in which the change takes effect.
     Decided { outcome: Outcome, version: u64 },
     /// The change was not proposed, or its outcome is unknown. `code` says which.
     Refused { code: ErrorCode, retry_after_ms: u32 },
 }
 
 impl Change {
-    /// The change itself, without the account that pays for it and the lanes that its client has chosen.
+    /// Returns the change itself, without the wrappers that name the paying account and the client's chosen lanes.
     pub fn innermost(&self) -> &Self {
         match self {
             Self::Charged { change, .. } | Self::InLanes { change, .. } => change.innermost(),
@@ -214,8 +214,8 @@ impl Change {
             }
             &Self::TopicSetOrdered { topic, is_ordered } => match state.topic_with_id(topic) {
                 None => Err(Outcome::UnknownTopic),
-                // Nothing to propose. This is common, because the sender retries its request until its own view has the
-                // change.
+                // Nothing to propose. This is common, because the sender retries its request until the change appears
+                // in its own view.
                 Some(found) if found.has_ordered_queue == is_ordered => Err(Outcome::Done(topic)),
                 Some(_) => Ok(Command::TopicSetOrdered { topic, is_ordered }),
             },

@@ -83,7 +83,8 @@ pub const FORMAT: u8 = 5;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// Creates the initial lanes, each with its replicas, preferred leader first. Can be applied only once.
+    /// Creates the initial lanes. Each lane's replica list starts with its preferred leader. This command can be
+    /// applied only once.
     Boot {
         lanes: Vec<Arc<[LaneReplica]>>,
     },
@@ -98,26 +99,28 @@ pub enum Command {
         first: LaneId,
         lanes: Vec<Arc<[LaneReplica]>>,
     },
-    /// Records the pool in which brokers list an ordinary lane, or `None` if no broker lists it anymore.
+    /// Records that the brokers have listed an ordinary lane in this pool. `None` means that no broker lists the lane
+    /// anymore.
     LaneGive {
         lane: LaneId,
         pool: Option<PoolName>,
     },
-    /// Creates a topic with partition `n` in `lanes[n]`. The proposer chooses the lanes, so that a later version with a
-    /// different placement algorithm interprets old entries the same way.
+    /// Creates a topic with partition `n` in `lanes[n]`. The proposer chooses the lanes, so that old entries keep their
+    /// meaning even if a later version changes the placement algorithm.
     TopicCreate {
         name: Box<str>,
         configs: TopicConfigs,
         lanes: Vec<LaneId>,
     },
-    /// Creates a topic for a client that has logged in. Its partitions count against the quota of `creator`.
+    /// Creates a topic for a client that has logged in. The topic's partitions count against the quota of `creator`.
     TopicCreateAs {
         creator: Principal,
         name: Box<str>,
         configs: TopicConfigs,
         lanes: Vec<LaneId>,
     },
-    /// Creates or alters a topic, or alters a group, within the share of an account. See `state/shares.rs`.
+    /// Creates or alters a topic, or alters a group. The change must stay within the account's share. See
+    /// `state/shares.rs`.
     Charged {
         account: Account,
         command: Box<Command>,
@@ -130,14 +133,15 @@ pub enum Command {
     TopicAlter {
         topic: TopicId,
         changes: TopicChanges,
-        /// Applied to the topic's configs as of the commit, so that concurrent changes all take effect.
+        /// The edits are applied to the configs that the topic has when the command commits, so that concurrent changes
+        /// all take effect.
         edits: Vec<ConfigEdit>,
         /// Partition `lanes_from + n` goes to `lanes[n]`. If another command has created some of these partitions
         /// meanwhile, their lanes are skipped.
         lanes_from: u32,
         lanes: Vec<LaneId>,
     },
-    /// Records whether a queue of the topic delivers in order by key.
+    /// Records whether any of the topic's queues delivers records in order by key.
     TopicSetOrdered {
         topic: TopicId,
         is_ordered: bool,
@@ -158,16 +162,17 @@ pub enum Command {
         group: Box<str>,
         edits: Vec<GroupConfigEdit>,
     },
-    /// Registers a broker: at its first start, and after each change of its record.
+    /// Registers a broker. This happens at the broker's first start, and whenever its record changes.
     BrokerRegister {
         record: BrokerRecord,
     },
-    /// Lets empty data directories replace a broker's previous ones, or those of a removed broker. See `admission.rs`.
+    /// Lets empty data directories replace a broker's previous directories, even if that broker has been removed. See
+    /// `admission.rs`.
     BrokerAdmit {
         id: BrokerId,
         incarnation: Incarnation,
     },
-    /// Removes a broker without replicas. Its data directories can never register again.
+    /// Removes a broker that holds no replicas. The broker's data directories can never register again.
     BrokerRemove {
         id: BrokerId,
     },
@@ -176,7 +181,7 @@ pub enum Command {
         lane: LaneId,
         epoch: Epoch,
     },
-    /// Appoints the leader of this epoch. `position` is the end of its log at the time of the election.
+    /// Appoints the leader of this epoch. `position` is the end of the leader's log at the time of the election.
     LaneLeader {
         lane: LaneId,
         epoch: Epoch,
@@ -214,15 +219,15 @@ pub enum Command {
         epoch: Epoch,
         to: BrokerId,
     },
-    /// Starts a reassignment of replicas. New replicas first copy the log as learners; then the next epoch begins
-    /// with this replica set. `LaneForceReplicas` does not wait for that.
+    /// Starts a reassignment of replicas. New replicas first copy the log as learners; then the next epoch begins with
+    /// this replica set. In contrast, `LaneForceReplicas` does not wait for the copy.
     LaneReassign {
         lane: LaneId,
         epoch: Epoch,
         replicas: Arc<[LaneReplica]>,
     },
-    /// Starts moving the broker's replica to this directory, replacing any other move of the lane. Naming the replica's
-    /// current directory just cancels that move.
+    /// Starts moving the broker's replica to this directory, and replaces any other disk move in the lane. If the
+    /// replica is already in this directory, the command only cancels that other move.
     LaneMoveDisk {
         lane: LaneId,
         broker: BrokerId,
@@ -258,7 +263,7 @@ pub enum Command {
     Bucket {
         change: BucketChange,
     },
-    /// Raises the cluster version. Rejected while any registered broker does not support it.
+    /// Raises the cluster version. Rejected unless every registered broker supports the new version.
     Upgrade {
         version: u16,
     },

@@ -15,16 +15,16 @@
 //! - it is reachable, but does not report that it is serving, because its disk or its shard is hung;
 //! - its broker lags behind the committed metadata, so it may not know that it was replaced (`lag.rs`).
 //!
-//! A leader that was appointed but never served is reelected only after all other candidates, because it may be able to
-//! reach this broker but none of its followers.
+//! If a leader was appointed but never served, it ranks below all other candidates in later elections. Such a leader
+//! may be able to reach this broker but none of its own followers.
 //!
 //! A leadership transfer loses nothing. A leader offers its candidates, the transfer begins, and the leader reports
 //! when its successor has every entry. Then the next epoch begins. A transfer that takes too long is canceled. A
-//! replica reassignment may take hours, during which the lane keeps its leader. It is canceled if an added replica
-//! stays unreachable for a long time.
+//! replica reassignment may take hours, during which the lane keeps its leader. The reassignment is canceled if an
+//! added replica stays unreachable for a long time.
 //!
-//! No decision here is final: a command applies only if the lane has not changed since it was proposed. Two
-//! simultaneous controller leaders, or a stale one, therefore do no harm.
+//! No decision here is final: a command applies only if the lane has not changed since it was proposed. It is therefore
+//! harmless if there are two controller leaders at once, or if one is stale.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,8 +49,8 @@ pub struct Failover {
 }
 
 impl Failover {
-    /// Creates the supervisor. `detect` is the time without contact after which a broker counts as unreachable, and all
-    /// its lanes get new leaders.
+    /// Creates the supervisor. If there is no contact with a broker for `detect`, the broker counts as unreachable, and
+    /// all its lanes get new leaders.
     pub fn new(me: BrokerId, detect: Nanos) -> Self {
         let brokers = BrokerHealth::new(me, detect);
         Self { brokers, lanes: BTreeMap::new(), next_deadline: None }
@@ -73,8 +73,8 @@ impl Failover {
         self.next_deadline = Some(now);
     }
 
-    /// Called when the Raft log is committed through `committed`, and durable on the other brokers through these
-    /// indexes.
+    /// Called when the Raft log has been committed through `committed`. The given indexes say how far the log is
+    /// durable on each of the other brokers.
     pub fn on_replicated(
         &mut self,
         committed: u64,
@@ -86,12 +86,12 @@ impl Failover {
         }
     }
 
-    /// Handles a replica's report about its lane. Reports about files and [`LaneReport::Reassigned`] change nothing
+    /// Handles a replica's report about its lane. [`LaneReport::Reassigned`] and reports about files change nothing
     /// here: see `usage.rs` and [`State::lane_reassigned`].
     pub fn on_report(&mut self, from: BrokerId, report: LaneReport, now: Monotonic) {
         self.brokers.on_contact(from, now);
         match report {
-            // Progress and load reports are ignored for unknown lanes, and never trigger a command.
+            // Progress and load reports never trigger a command. They are ignored if the lane is unknown.
             LaneReport::Progress(progress) => {
                 if let Some(lane) = self.lanes.get_mut(&progress.lane) {
                     lane.reports.on_progress(from, progress, now);
@@ -138,13 +138,14 @@ impl Failover {
         self.lanes.get(&lane.id)?.progress(lane, now)
     }
 
-    /// End of the lane's log in the report before [`Self::progress`], about a second earlier.
+    /// The lane's log end according to the report that preceded [`Self::progress`]. That report is about a second
+    /// older.
     pub(super) fn earlier_end(&self, lane: LaneId) -> Option<Lsn> {
         self.lanes.get(&lane)?.reports.earlier_end
     }
 
     /// The load that a lane puts on its leader, if known. After a leader change, this is the load on the previous
-    /// leader, with its earlier epoch.
+    /// leader, and it carries that leader's epoch.
     pub fn load(&self, lane: LaneId) -> Option<LaneLoad> {
         self.lanes.get(&lane)?.reports.load
     }
@@ -175,7 +176,7 @@ impl Failover {
         }
     }
 
-    /// When [`Self::tick`] next has work to do, unless an event or a state change comes first.
+    /// The next time at which [`Self::tick`] has work to do, unless an event or a state change comes first.
     pub fn next_deadline(&self) -> Option<Monotonic> {
         self.next_deadline
     }

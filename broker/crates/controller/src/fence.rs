@@ -1,5 +1,5 @@
-//! Elects a lane leader from the responses of its fenced replicas, following rule 6 of `model/README.md`. This is pure
-//! logic without I/O.
+//! Elects a lane's leader based on the responses from the lane's fenced replicas, following rule 6 of
+//! `model/README.md`. This is pure logic without I/O.
 //!
 //! ```text
 //! answers in epoch 3   readable end   acked bound
@@ -7,8 +7,8 @@
 //!   B                  (2, 31)        (2, 35)       may not: A and B may have acknowledged more than (2, 31)
 //!   C                  (1, 90)        (1, 90)       may not: A and B may have acknowledged more than (1, 90)
 //! ```
-//! A response stays valid for its epoch however late it arrives, because a replica that has promised this epoch
-//! acknowledges nothing from an earlier one.
+//! A response stays valid for its epoch however late it arrives, because a replica that has promised this epoch never
+//! acknowledges entries from an earlier epoch.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -40,9 +40,9 @@ struct ReplicaAnswers {
 pub struct Fence {
     epoch: Epoch,
     answers: BTreeMap<BrokerId, ReplicaAnswers>,
-    /// When a candidate other than the desired leader was first found.
+    /// The time at which the election first found a candidate other than the desired leader.
     candidate_found_at: Option<Monotonic>,
-    /// When a response last brought new information, or when the fence began.
+    /// The last time that a response brought new information. Initially, this is when the fence began.
     changed_at: Monotonic,
 }
 
@@ -55,7 +55,7 @@ impl Fence {
         self.epoch
     }
 
-    /// When a response last brought new information, or when the fence began.
+    /// The last time that a response brought new information. Initially, this is when the fence began.
     pub fn changed_at(&self) -> Monotonic {
         self.changed_at
     }
@@ -96,7 +96,7 @@ impl Fence {
         })
     }
 
-    /// True if a log that is readable through `position` has every committed entry.
+    /// True if a log that is readable through `position` must contain every committed entry.
     pub fn has_all_committed(&self, lane: &LaneRecord, position: Position) -> bool {
         counting_sets(lane).all(|set| self.has_all_committed_of(set, position))
     }
@@ -106,8 +106,8 @@ impl Fence {
         let is_covered = |answered: &ReplicaAnswers| answered.acked_bound_min <= position;
         let decided = set.iter().filter(|one| answers(one).is_some_and(is_covered));
         // The log also qualifies if all replicas have responded, none has a readable entry above `position`, and none
-        // is still repairing its log. A committed entry above `position` would then have to be corrupt on a whole
-        // quorum.
+        // is still repairing its log. In that case, a committed entry could exist above `position` only if it were
+        // corrupt on a whole quorum.
         let has_no_more = |one: &LaneReplica| {
             let is_whole = |answered: &ReplicaAnswers| {
                 !answered.newest.is_repairing
@@ -125,15 +125,15 @@ impl Fence {
     }
 
     /// Elects a leader among the replicas that are reachable and have every committed entry. Returns the command that
-    /// appoints it.
+    /// appoints the winner.
     ///
-    /// The target of a transfer, or else the preferred leader, wins if it qualifies within [`PREFERRED_WAIT`].
-    /// Otherwise the order is:
+    /// The desired leader is the target of a transfer if there is one, and otherwise the preferred leader. It wins if
+    /// it qualifies within [`PREFERRED_WAIT`]. Otherwise the candidates are ranked by these criteria:
     ///
-    /// 1. replicas that are not in `failed_leaders`: those were appointed before but never served, and the most recent
-    ///    one ranks last;
-    /// 2. the highest readable end;
-    /// 3. replicas for which `should_not_lead` is false: their brokers are not draining.
+    /// 1. not being in `failed_leaders`, which lists the replicas that were appointed before but never served (the most
+    ///    recent one ranks last);
+    /// 2. having the highest readable end;
+    /// 3. being on a broker that is not draining, according to `should_not_lead`.
     pub fn decide(
         &mut self,
         lane: &LaneRecord,
@@ -152,8 +152,8 @@ impl Fence {
             may_lead.then_some((one.broker, position))
         };
 
-        // A leader that was appointed but never served appends an epoch start on each attempt, so its log is always the
-        // longest. It would keep winning unless it is explicitly ranked last.
+        // If a leader is appointed but never serves, it still appends an epoch start on each attempt, so its log is
+        // always the longest. It would keep winning if it were not explicitly ranked last.
         let failure = |id: BrokerId| {
             failed_leaders.iter().position(|failed| *failed == id).map_or(0, |at| at + 1)
         };

@@ -1,7 +1,8 @@
 //! The configs that are set for a share group, under Kafka's names.
 //!
 //! They are stored in the metadata, because Kafka's tools set them before the group exists, and the leader of every
-//! partition needs them. A config that is set overrides the corresponding setting in all queues with the group's name.
+//! partition needs them. A config that is set overrides the corresponding setting in every queue that has the same name
+//! as the group.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +27,7 @@ pub enum GroupConfigKey {
     IsolationLevel,
 }
 
-/// Where the new queues of a share group begin.
+/// Where a share group's new queues begin.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OffsetReset {
     Earliest,
@@ -83,7 +84,7 @@ impl GroupConfigKey {
         }
     }
 
-    /// The value for the queues that a share group creates itself.
+    /// The default value, which applies to the queues that a share group creates itself.
     pub fn default_value(self) -> String {
         let settings = QueueSettings::default();
         match self {
@@ -220,7 +221,7 @@ impl GroupConfigs {
         }
     }
 
-    /// Whether a config would prevent a change to a queue's settings from taking effect.
+    /// Whether a config would override a change to a queue's settings, so that the change has no effect.
     pub fn hides_change(&self, old: &QueueSettings, new: &QueueSettings) -> bool {
         self.values.keys().any(|key| match key {
             GroupConfigKey::LockDuration => old.lease_ms != new.lease_ms,

@@ -9,8 +9,8 @@ use corelog_protocol::ids::BrokerId;
 use super::lag::MetadataLag;
 use super::state::State;
 
-/// How long a broker counts as draining after it has reported that it is. Lane leaders resend their transfer offers
-/// about every 100 ms.
+/// After a broker reports that it is draining, it counts as draining for this long. Lane leaders resend their transfer
+/// offers about every 100 ms.
 const DRAINING_VALID_FOR: Nanos = Nanos::from_secs(1);
 
 /// The health of all brokers. Every broker records contacts, so that a new controller leader already knows when each
@@ -21,13 +21,14 @@ pub struct BrokerHealth {
     me: BrokerId,
     /// Time without contact after which a broker is unreachable.
     detect: Nanos,
-    /// When this broker became the controller leader. Brokers without contact so far count as reachable for `detect`
-    /// from then on.
+    /// The time at which this broker became the controller leader. A broker that has not been heard from yet counts as
+    /// reachable until `detect` after this time.
     leader_since: Monotonic,
     /// When each broker will become unreachable unless it is heard from again.
     unreachable_at: BTreeMap<BrokerId, Monotonic>,
     lag: MetadataLag,
-    /// When a lane leader last offered a lane because its broker is draining or stopping.
+    /// The last time that a lane leader offered to hand over a lane because the leader's broker was draining or
+    /// stopping.
     draining_since: BTreeMap<BrokerId, Monotonic>,
 }
 
@@ -95,7 +96,7 @@ impl BrokerHealth {
         self.is_reachable(broker, now) && !self.lag.is_behind(broker)
     }
 
-    /// True if the broker is draining or stopping, so that it should lead nothing.
+    /// True if the broker is draining or stopping, and therefore should not lead any lane.
     pub fn should_not_lead(&self, broker: BrokerId, now: Monotonic, state: &State) -> bool {
         let since = self.draining_since.get(&broker);
         since.is_some_and(|at| now < *at + DRAINING_VALID_FOR) || state.is_draining(broker)

@@ -1,8 +1,8 @@
 //! Detects brokers that are reachable but lag behind the committed metadata log. The controller leader reports how much
 //! of the log is durable on each of them.
 //!
-//! A broker with a stalled disk applies no commands, so it may keep leading lanes that now have other leaders, miss new
-//! topics, or keep appends paused for a canceled transfer. It must not lead any lane until it has caught up.
+//! A broker with a stalled disk applies no commands, so it may miss new topics, keep appends paused for a canceled
+//! transfer, or keep leading lanes that now have other leaders. It must not lead any lane until it has caught up.
 
 use std::collections::{BTreeMap, BTreeSet};
 

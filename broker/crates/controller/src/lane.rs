@@ -1,4 +1,4 @@
-//! The metadata of one lane: its replicas, its leader, and a transfer or reassignment in progress.
+//! The metadata of one lane: its replicas, its leader, and any transfer or reassignment that is in progress.
 
 use std::sync::Arc;
 
@@ -57,9 +57,9 @@ pub struct Placement {
 
 /// A lane. Lane 0, which stores the metadata itself, has no record.
 ///
-/// A single-replica lane has one replica and no reassignment in progress. Its leader never changes, and assigns the
-/// epochs of its log itself. A reassignment immediately makes the lane replicated, and canceling the reassignment makes
-/// the lane single-replica again:
+/// A single-replica lane has one replica and no reassignment in progress. Its leader never changes, and that leader
+/// assigns the log's epochs itself. A reassignment immediately makes the lane replicated, and canceling the
+/// reassignment makes the lane single-replica again:
 ///
 /// ```text
 /// one copy on A ──reassign──► A is elected, B and C learn ──finish──► A, B, C ──reassign──► A, previous A, B, C
@@ -76,24 +76,26 @@ pub struct LaneRecord {
     pub epoch: Epoch,
     /// The appointed leader, or `None` while the replicas are fenced at `epoch` and no leader has been appointed.
     pub leader: Option<LaneLeader>,
-    /// Replicas before the last reassignment. Elections need a quorum of them too, until a leader of the new set has
-    /// committed an entry.
+    /// The replicas from before the last reassignment. Until a leader of the new set has committed an entry, elections
+    /// also need a quorum of these replicas.
     pub previous_replicas: Option<Arc<[LaneReplica]>>,
     /// The leadership transfer in progress. It is cleared when a leader of a later epoch is appointed.
     pub transfer: Option<LeaderTransfer>,
-    /// The replica set after the reassignment in progress, during which `transfer` has the leader as its target. Until
-    /// the reassignment finishes, the new replicas are learners: they receive all entries but do not count toward the
-    /// quorum.
+    /// The replica set that the current reassignment will produce. During a reassignment, the target of `transfer` is
+    /// the leader itself. Until the reassignment finishes, the new replicas are learners: they receive all entries but
+    /// do not count toward the quorum.
     pub target_replicas: Option<Arc<[LaneReplica]>>,
     /// The disk move in progress. Only one replica moves at a time, because a replica pauses while it switches disks.
     pub disk_move: Option<DiskMove>,
-    /// Number of the erasure in progress, during which all replicas remove the data of deleted topics from their files.
+    /// The number of the erasure in progress. During an erasure, all replicas remove deleted topics' data from their
+    /// files.
     pub erasure: Option<u64>,
     pub class: LaneClass,
 }
 
 impl LaneRecord {
-    /// A new lane. A single replica leads immediately; several replicas start fenced in epoch 1, without a leader.
+    /// A new lane. If the lane has a single replica, that replica leads immediately. If it has several, they start
+    /// fenced in epoch 1, without a leader.
     pub fn new(id: LaneId, replicas: Arc<[LaneReplica]>) -> Self {
         let (epoch, leader) = match replicas[..] {
             [only] => {
@@ -134,7 +136,7 @@ impl LaneRecord {
             || self.target_replicas.is_some()
     }
 
-    /// True while the new replicas of a formerly single-replica lane are learners.
+    /// True while a lane that had a single replica is gaining replicas, and the new replicas are still learners.
     pub fn is_leaving_one_replica(&self) -> bool {
         self.replicas.len() == 1 && self.target_replicas.is_some()
     }

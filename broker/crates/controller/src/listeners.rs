@@ -1,8 +1,8 @@
 //! Additional broker listeners, for clients in other networks.
 //!
 //! A listener changes only the addresses that are advertised to its clients. Node ids, leaders and replicas are the
-//! same on all listeners, so a broker that lacks the client's listener is listed with its main address, and a health
-//! check reports the missing listener.
+//! same on all listeners, so every broker must be listed. If a broker lacks the client's listener, it is listed with
+//! its main address, and a health check reports the missing listener.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ pub struct Listeners {
 }
 
 impl View {
-    /// Returns the node with the address for the clients of this listener.
+    /// Returns the node, with its address set to the one that this listener's clients use.
     pub fn node_through<'a>(&'a self, node: Node<'a>, listener: ListenerName) -> Node<'a> {
         let readdressed = self.broker_or_single(node.broker).and_then(|broker| {
             let endpoint = broker.options.listeners.kafka.get(&listener)?;
@@ -37,8 +37,8 @@ impl View {
         readdressed.unwrap_or(node)
     }
 
-    /// Whether this broker has yet to register one of its additional Kafka listeners, which takes a moment in a new
-    /// cluster.
+    /// Whether this broker still has to register one of its additional Kafka listeners. In a new cluster, registration
+    /// takes a moment.
     pub fn awaits_own_listener(&self, listener: ListenerName) -> bool {
         let is_registered = self
             .broker_or_single(self.me())
@@ -46,7 +46,8 @@ impl View {
         listener != ListenerName::MAIN && !is_registered
     }
 
-    /// A broker's address for the native clients of this listener, or `None` if they get its main address.
+    /// The address at which this listener's native clients reach a broker. Returns `None` if they use the broker's main
+    /// address.
     pub fn address_through(&self, broker: BrokerId, listener: ListenerName) -> Option<SocketAddr> {
         self.broker_or_single(broker)?.options.listeners.native.get(&listener).copied()
     }

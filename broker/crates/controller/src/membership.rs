@@ -6,9 +6,9 @@
 //!                   ▲  └──────────────── removed ──► no member ◄── removed ──┘
 //!                   └─── more voters than wanted, all of them reachable ─────┘
 //! ```
-//! A cluster of three or four brokers has three voters, and a larger one has five. An even number of voters survives no
-//! more failures than the odd number below it. A group that already has two voters keeps both, but a sole voter waits
-//! for a third broker before adding voters.
+//! A cluster of three or four brokers has three voters, and a larger one has five. A group with an even number of
+//! voters tolerates the same number of failures as a group with one voter fewer. A group that already has two voters
+//! keeps both, but a sole voter waits for a third broker before adding voters.
 //!
 //! A removed voter and its successor are swapped in one step, using joint consensus. This module never demotes a voter
 //! for being unreachable: `healing/votes.rs` does that after a while.
@@ -88,7 +88,7 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
         return (changes.len() == count).then_some(MembershipStep::Change(changes));
     }
 
-    // Fewer voters tolerate fewer failures, so demote no voter while any voter is unreachable.
+    // Fewer voters tolerate fewer failures, so demote a voter only if all voters are reachable.
     if voters.len() > wanted && voters.iter().all(|id| (facts.is_alive)(*id)) {
         let count = if voters.len().is_multiple_of(2) { 1 } else { 2.min(voters.len() - wanted) };
         let others = voters.iter().rev().filter(|id| **id != facts.leader);
@@ -99,7 +99,7 @@ pub fn next_step(facts: &Facts<'_>) -> Option<MembershipStep> {
 }
 
 /// True if the group can still commit after this broker is removed. A majority of the remaining voters must be
-/// reachable; a reachable learner may take the place of the removed one.
+/// reachable; a reachable learner may take the place of the removed voter.
 pub fn can_decide_without(
     broker: BrokerId,
     members: &Members,
@@ -120,11 +120,11 @@ pub fn can_decide_without(
     is_majority_alive(&voters, &is_alive)
 }
 
-/// The unreachable learner that would replace this voter if it were removed now. `None` if a reachable one can, or if
-/// no replacement is needed.
+/// Returns the unreachable learner that would replace this voter if the voter were removed now. Returns `None` if a
+/// reachable learner can replace the voter, or if no replacement is needed.
 ///
-/// Without a successor, the number of voters would become even. A majority would then need as many votes as before, but
-/// from one voter fewer.
+/// Without a successor, the number of voters would become even. A majority would then need as many votes as before,
+/// although there is one voter fewer.
 pub fn unreachable_successor(
     broker: BrokerId,
     members: &Members,
@@ -168,8 +168,8 @@ impl Facts<'_> {
 
         let takes_its_place = next.first().copied().filter(|_| is_short);
         // There are two reasons to wait for a successor. If a learner is reachable, it will catch up soon. If all
-        // learners are unreachable, keep a reachable voter that makes the number of voters odd, because without it the
-        // group would survive one failure fewer.
+        // learners are unreachable, keep the departing voter as long as it is reachable and makes the number of voters
+        // odd. Without that voter, the group would survive one failure fewer.
         let is_soon = learners.iter().any(|id| (self.is_alive)(*id));
         let are_odd = !(leaving.len() + voters.len()).is_multiple_of(2);
         let is_needed = !learners.is_empty() && are_odd && (self.is_alive)(goes);
@@ -179,8 +179,8 @@ impl Facts<'_> {
 
         let stay = leaving.iter().chain(voters).copied().filter(|id| *id != goes);
         let left: Vec<BrokerId> = stay.chain(takes_its_place).collect();
-        // If no majority of the remaining voters is alive, the group could commit nothing afterwards, not even a change
-        // that undoes this one.
+        // A majority of the remaining voters must be alive. Otherwise the group could not commit anything afterwards,
+        // not even a change that undoes this one.
         if !is_majority_alive(&left, self.is_alive) {
             return None;
         }
@@ -190,8 +190,8 @@ impl Facts<'_> {
         ))
     }
 
-    /// Learners that can become voters now. Those in racks with the fewest voters come first. Drained ones come last,
-    /// because an operator is about to stop them, and are used only to replace a removed voter.
+    /// Learners that can become voters now. Those in racks with the fewest voters come first. Drained learners come
+    /// last, because an operator is about to stop them. They are used only to replace a removed voter.
     pub(crate) fn candidates(&self, learners: &[BrokerId], voters: &[BrokerId]) -> Vec<BrokerId> {
         let mut could: Vec<BrokerId> =
             learners.iter().copied().filter(|id| self.works(*id)).collect();
@@ -222,7 +222,8 @@ pub(crate) fn is_majority_alive(voters: &[BrokerId], is_alive: impl Fn(BrokerId)
     2 * voters.iter().filter(|id| is_alive(**id)).count() > voters.len()
 }
 
-/// A broker's member id, which is the same number. It does not change when empty disks replace lost ones.
+/// A broker's member id, which has the same number as its broker id. The member id does not change when empty disks
+/// replace lost ones.
 pub fn member_id(id: BrokerId) -> ReplicaId {
     ReplicaId(u64::from(id.0))
 }

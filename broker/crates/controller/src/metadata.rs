@@ -1,4 +1,4 @@
-//! The metadata state of this broker, and the views that its shards get of it.
+//! This broker's metadata state, and the views of that state that its shards receive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,8 +15,8 @@ use super::view::View;
 pub struct Metadata {
     me: BrokerId,
     state: State,
-    /// Whether part of the metadata could not be read, or its data directory has failed. The metadata is then served as
-    /// is, and never changes.
+    /// True if part of the metadata could not be read, or if the metadata's data directory has failed. The metadata is
+    /// then served as is, and never changes.
     is_failed: bool,
     /// Whether this broker was removed from the cluster and has left the Raft group. `is_failed` may have been set
     /// before the removal.
@@ -68,7 +68,7 @@ impl Metadata {
         !std::mem::replace(&mut self.is_removed, true)
     }
 
-    /// Starts from the state in a recovered snapshot. If there is none, this broker has not joined yet.
+    /// Starts from the state in a recovered snapshot. If there is no snapshot, this broker has not joined yet.
     pub fn recover(&mut self, recovered: &Recovered) {
         let image = recovered.snapshot.as_ref().map(|snapshot| &snapshot.image[..]);
         match image.map_or(Ok(State::default()), State::from_image) {
@@ -113,8 +113,8 @@ impl Metadata {
         }
     }
 
-    /// Applies a committed command. Returns `None` if a newer release wrote the command, so that its effect is unknown
-    /// here.
+    /// Applies a committed command. Returns `None` if a newer release wrote the command, because this release cannot
+    /// know the command's effect.
     pub fn apply(&mut self, command: &[u8]) -> Option<Outcome> {
         let Ok(command) = Command::decode(command) else {
             self.is_failed = true;

@@ -32,7 +32,7 @@ pub enum NodeLayout {
 }
 
 impl NodeLayout {
-    /// Number of nodes, and therefore ports, of a broker with this many shards.
+    /// The number of nodes that a broker with this many shards has. Each node has its own port.
     pub fn node_count(self, shards: u16) -> u16 {
         match self {
             Self::Brokers => 1,
@@ -40,7 +40,8 @@ impl NodeLayout {
         }
     }
 
-    /// Id of the node that hosts this shard. Returns `None` if the id would overflow, or belong to the next broker.
+    /// Id of the node that hosts this shard. Returns `None` if the id would overflow or would belong to the next
+    /// broker.
     pub fn node_id(self, broker: BrokerId, shard: ShardId) -> Option<i32> {
         let shard = u32::from(shard.0);
         let id = match self {
@@ -155,7 +156,8 @@ impl View {
         self.brokers_or_single().flat_map(Node::all_of)
     }
 
-    /// The address that a broker advertises on a listener, with a range of ports if it has several nodes. `None` if it has no node.
+    /// The address that a broker advertises on a listener. If the broker has several nodes, the address includes a
+    /// range of ports. Returns `None` if the broker has no node.
     pub fn kafka_addresses(&self, broker: BrokerId, listener: ListenerName) -> Option<String> {
         let nodes = self.nodes().filter(|node| node.broker == broker);
         let mut nodes = nodes.map(|node| self.node_through(node, listener));
@@ -185,8 +187,8 @@ impl View {
         self.replica_node(lane, self.lane(lane)?.leader_id()?)
     }
 
-    /// The node of the partition's first follower in this rack. Returns `None` if the leader is in this rack, or no
-    /// replica is.
+    /// Finds the partition's first follower in this rack, and returns its node. Returns `None` if the leader is in this
+    /// rack, or if the rack has no replica.
     ///
     /// Only the followers listed in the Metadata response count. The Java consumer ignores any other follower, and
     /// keeps asking the leader forever.
@@ -206,10 +208,10 @@ impl View {
 
     /// The leader epoch of this lane's partitions, in Kafka's terms.
     ///
-    /// On a standalone broker, the epochs in the metadata never change, while those in its batches increase with each
-    /// startup. A client may remember the epochs of batches and ignore metadata with a lower one, so a standalone
-    /// broker reports [`NO_LEADER_EPOCH`]. A cluster must not do the same for a single-replica lane, because franz-go
-    /// would keep using that lane's former leader forever.
+    /// On a standalone broker, the epochs in the metadata never change, while the epochs in the batches increase with
+    /// each startup. A client may remember the epochs of batches and ignore metadata that has a lower epoch, so a
+    /// standalone broker reports [`NO_LEADER_EPOCH`]. A cluster must not do the same for a single-replica lane, because
+    /// franz-go would keep using that lane's former leader forever.
     pub fn kafka_leader_epoch(&self, lane: LaneId) -> i32 {
         let has_epochs = self.single_broker().is_none();
         let lane = self.lane(lane).filter(|_| has_epochs);

@@ -1,10 +1,10 @@
-//! Preconditions of operator commands, such as transfer, drain and remove, and the metadata commands that carry them
-//! out. The controller leader evaluates them, because only it knows which brokers are reachable and how far the
-//! replicas have caught up.
+//! Checks the preconditions of operator commands such as transfer, drain and remove, and builds the metadata commands
+//! that carry those operations out. The controller leader evaluates the preconditions, because only it knows which
+//! brokers are reachable and how far the replicas have caught up.
 //!
 //! A precondition may no longer hold by the time the command is applied, so everything that safety depends on is
-//! checked again then. Problems that cannot be checked at that point, such as a target that fails in the meantime,
-//! cancel the operation automatically.
+//! checked again then. Some problems cannot be checked at that point, such as a target that fails in the meantime. If
+//! such a problem occurs, the operation is canceled automatically.
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Monotonic;
@@ -21,7 +21,7 @@ use super::state::State;
 use super::usage::Usage;
 use super::{add_lanes, membership};
 
-/// Facts outside the replicated state that only the controller leader knows.
+/// Facts that are not in the replicated state, and that only the controller leader knows.
 #[derive(Clone, Copy, Debug)]
 pub struct Observed<'a> {
     pub usage: &'a Usage,
@@ -167,7 +167,7 @@ fn move_replica(
     }
     let accepts_loss = observed.usage.replica(lane, broker).is_some_and(|files| files.accepts_loss);
     // If the source disk has failed, the replica starts empty on the new disk, so another replica must have the
-    // records. Only a leader that is serving on another broker proves that.
+    // records. The only proof of this is a leader that is serving on another broker.
     let is_served =
         |cluster: LiveCluster<'_>| cluster.failover.progress(record, cluster.now).is_some();
     let is_led_elsewhere =
@@ -207,8 +207,8 @@ fn add_lanes(state: &State, broker: BrokerId, up_to: LaneId, observed: Observed<
     Ok(Command::LanesAdd { first: LaneId(last as u32 + 1), lanes })
 }
 
-/// Removes a broker without replicas, so no data is lost. The remaining brokers must still be able to commit
-/// metadata.
+/// Removes a broker. The broker must hold no replicas, so no data is lost. The remaining brokers must still be able to
+/// commit metadata.
 fn remove(
     state: &State,
     broker: BrokerId,
@@ -256,11 +256,11 @@ pub(super) fn transfer(
     Ok(Command::LanePreferLeader { lane, epoch: record.epoch, to })
 }
 
-/// Reassigns the replicas of a lane while keeping the lane available. The leader must therefore remain, along with a
-/// quorum of the smaller set, which must already be caught up. Added replicas must be reachable, because they copy the
-/// log first.
+/// Reassigns the replicas of a lane while keeping the lane available. The leader must therefore remain. Enough other
+/// replicas must remain to form a quorum of the smaller set, and they must already be caught up. Added replicas must be
+/// reachable, because they copy the log first.
 ///
-/// A request for the current replicas cancels the reassignment in progress.
+/// A request that names the current replicas cancels the reassignment in progress.
 fn replace(
     state: &State,
     lane: LaneId,

@@ -1,6 +1,6 @@
-//! Places each new partition in the lane with the fewest partitions of the same topic, breaking ties by the fewest
-//! partitions overall. A topic's partitions therefore spread over lanes and cores, even if some lanes are new and
-//! empty.
+//! Places each new partition in the lane that has the fewest partitions of the same topic. Ties go to the lane with the
+//! fewest partitions overall. A topic's partitions therefore spread over lanes and cores, even if some lanes are new
+//! and empty.
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, LaneId};
@@ -8,7 +8,8 @@ use corelog_protocol::pool::{LanePurpose, PoolName};
 
 use crate::{LaneAssignment, LaneRecord, State};
 
-/// Chooses lanes in this pool for a topic's new partitions. `existing` holds the lanes of its current partitions.
+/// Chooses lanes in this pool for a topic's new partitions. `existing` holds the lanes of the topic's current
+/// partitions.
 pub(crate) fn place_partitions(
     state: &State,
     pool: Option<PoolName>,
@@ -43,8 +44,8 @@ pub struct LanePartitions {
     pub total: u32,
 }
 
-/// Chooses a lane for each of `partitions` new partitions of one topic. Ties go to the earlier lane of the list.
-/// Returns an empty list if there are no lanes.
+/// Chooses a lane for each of `partitions` new partitions of one topic. Ties go to the lane that comes first in the
+/// list. Returns an empty list if there are no lanes.
 pub fn choose_lanes(lanes: &[LanePartitions], partitions: u32) -> Vec<LaneId> {
     let by_count =
         |(at, held): (usize, &LanePartitions)| (held.of_topic, held.total, at, held.lane);

@@ -12,8 +12,8 @@ use corelog_protocol::pool::PoolName;
 use crate::add_lanes::{LaneLimits, brokers_for_new_lanes, shard_total, spread};
 use crate::{BrokerRecord, Command, Observed, State};
 
-/// Returns the next command that the pools need. It either adds lanes, so that each shard of a pool has one to lead, or
-/// records which pool the brokers have listed an ordinary lane in.
+/// Returns the next command that the pools need. The command either adds lanes, so that each of a pool's shards has a
+/// lane to lead, or records that the brokers have listed an ordinary lane in a pool.
 pub fn next_command(state: &State, observed: Observed<'_>, limits: LaneLimits) -> Option<Command> {
     if state.settings().version < CLUSTER_VERSION_0_5 || state.lanes().is_empty() {
         return None;

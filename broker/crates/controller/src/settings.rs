@@ -13,7 +13,8 @@ pub struct ClusterSettings {
     pub version: u16,
     /// The desired replication factor of each lane. If `None`, the brokers' configuration applies.
     pub replicas: Option<u8>,
-    /// The rate at which a replica is copied to another broker or disk, not counting the lane's new entries.
+    /// The rate at which a replica is copied to another broker or disk. The lane's new entries do not count toward this
+    /// rate.
     pub copy_bytes_per_second: u64,
 }
 

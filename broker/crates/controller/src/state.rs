@@ -49,8 +49,8 @@ pub enum Outcome {
     Applied,
     TopicExists,
     UnknownTopic,
-    /// The command is not valid in the current state, for example because of an unknown lane, a second boot or a stale
-    /// epoch.
+    /// The command is not valid in the current state, for example because it is a second `Boot` or refers to an unknown
+    /// lane or a stale epoch.
     Invalid,
     /// The topic has more partitions than requested. The partition count never decreases.
     FewerPartitions,
@@ -73,8 +73,8 @@ pub enum Outcome {
 }
 
 /// The cluster's metadata. Its maps are persistent data structures, so a clone shares every unchanged part. The cost of
-/// publishing a new view to all shards therefore depends on the size of the change and not on the number of topics (up
-/// to 20,000).
+/// publishing a new view to all shards therefore depends on the size of the change, and not on the number of topics,
+/// which can reach 20,000.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
     /// Number of applied commands, including rejected ones.
@@ -102,13 +102,13 @@ pub struct State {
     partition_counts: Vec<u32>,
     /// The configs of each group. Groups without configs have no entry.
     group_configs: RedBlackTreeMapSync<Box<str>, GroupConfigs>,
-    /// The serialized size of all topic and group configs, plus the list of the accounts that hold them.
+    /// The combined serialized size of all topic configs, all group configs, and the list of accounts that hold them.
     config_bytes: usize,
     holders: Holders,
     next_topic: u32,
     next_partition: u32,
-    /// Partitions of deleted topics, sorted and merged. Data is deleted only because it is listed here, never because
-    /// it is missing elsewhere.
+    /// Partitions of deleted topics, sorted and merged. A partition's data is deleted only if the partition is listed
+    /// here, never merely because the partition is missing elsewhere.
     deleted: Vec<PartitionRange>,
     access: AccessTable,
 }
@@ -166,11 +166,12 @@ impl State {
     pub fn is_draining(&self, id: BrokerId) -> bool {
         self.draining.binary_search(&id).is_ok()
     }
-    /// True if both states have equal lanes. Cheap if no command changed a lane since one was cloned from the other.
+    /// True if both states have equal lanes. The comparison is cheap if one state is a clone of the other and no lane
+    /// has changed since.
     pub fn has_same_lanes(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.lanes, &other.lanes) || self.lanes == other.lanes
     }
-    /// Lower bound of the ids of future partitions. All existing ones have lower ids.
+    /// The lowest id that a future partition can have. All existing partitions have lower ids.
     pub fn next_partition(&self) -> PartitionId {
         PartitionId(self.next_partition)
     }
@@ -209,13 +210,14 @@ impl State {
         self.topic_by_name.range::<str, _>(bounds).filter_map(|(_, id)| self.topics.get(id))
     }
 
-    /// The topic that has this partition. `None` if it was deleted or never existed.
+    /// The topic that this partition belongs to. `None` if the partition was deleted or never existed.
     pub fn topic_of(&self, partition: PartitionId) -> Option<&Arc<Topic>> {
         let (_, id) = self.topic_by_range.range(..=partition).next_back()?;
         self.topics.get(id).filter(|topic| topic.assignment(partition).is_some())
     }
 
-    /// The first partition and the topic of each range that begins at `first` or later, in creation order.
+    /// For each range that begins at `first` or later, yields the range's first partition and its topic, in creation
+    /// order.
     pub fn partition_ranges_from(
         &self,
         first: PartitionId,
@@ -248,12 +250,13 @@ impl State {
         u8::try_from(most.unwrap_or(1)).unwrap_or(u8::MAX).max(1)
     }
 
-    /// Number of replicas that have a record when a quorum acknowledges it, in the lane with the fewest replicas.
+    /// The size of the smallest quorum: how many replicas must store an acknowledged record in the lane with the fewest
+    /// replicas.
     pub fn smallest_quorum(&self) -> usize {
         self.lanes.iter().map(|lane| lane.replicas.len() / 2 + 1).min().unwrap_or(1)
     }
 
-    /// Checks that no topic in these lanes requires more replicas than a quorum of `replicas`.
+    /// Checks that a quorum of `replicas` satisfies `min.insync.replicas` for every topic in the affected lanes.
     ///
     /// # Errors
     /// Returns the precondition that failed.
@@ -336,8 +339,8 @@ impl State {
     /// Builds the command that gives a dead-letter topic a partition in this lane. A newly created topic has unlimited
     /// retention.
     ///
-    /// A new topic whose name lacks the dead-letter suffix also gets a partition in every ordinary lane, because 0.4.0
-    /// brokers do not add partitions to it.
+    /// If the topic is new and its name lacks the dead-letter suffix, the command also creates a partition in every
+    /// ordinary lane, because 0.4.0 brokers do not add partitions to such a topic.
     pub fn topic_extend(&self, name: &str, lane: LaneId) -> Result<Command, Outcome> {
         self.lane(lane).ok_or(Outcome::Invalid)?;
 
@@ -363,7 +366,7 @@ impl State {
             }
         };
 
-        // The sender retries its request, so proposing a command that is bound to fail would fill the log.
+        // Do not propose a command that is bound to fail, because the sender's retries would fill the log.
         if !self.has_room_for(count) || is_new && !self.has_room_for_topic(&configs) {
             return Err(Outcome::LimitReached);
         }
@@ -526,8 +529,8 @@ impl State {
             return Outcome::Invalid;
         };
 
-        // The topic may have gained partitions since the command was proposed. Skip their lanes, which are at the start
-        // of the command's list because the partition count never decreases.
+        // The topic may have gained partitions since the command was proposed. Skip the lanes that the command lists
+        // for those partitions. They come first in the list, because the partition count never decreases.
         let passed = had.saturating_sub(lanes_from) as usize;
         let lanes = lanes.get(passed..).unwrap_or(&[]);
         if lanes_from > had || !self.are_known(lanes) {
@@ -588,7 +591,7 @@ impl State {
         Outcome::Applied
     }
 
-    /// Changes what the metadata knows about a topic's queues.
+    /// Updates the metadata about a topic's queues.
     fn mark_topic(&mut self, id: TopicId, change: impl FnOnce(&mut Topic)) -> Outcome {
         let Some(topic) = self.topics.get(&id) else { return Outcome::UnknownTopic };
         let mut topic = Topic::clone(topic);
@@ -660,7 +663,8 @@ impl State {
         Outcome::Done(id)
     }
 
-    /// True if the partition belonged to a deleted topic, or stored the queues of such a partition.
+    /// True if the partition belonged to a deleted topic, or was the state partition for one of that topic's
+    /// partitions.
     pub fn is_deleted(&self, partition: PartitionId) -> bool {
         let partition = partition.without_queue_state();
         let after = self.deleted.partition_point(|range| range.first <= partition);

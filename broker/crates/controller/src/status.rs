@@ -1,8 +1,8 @@
-//! The replication status of the cluster: reachable brokers, progress of each lane's replicas, and the load of its
-//! leader.
+//! The replication status of the cluster: which brokers are reachable, how far each lane's replicas have progressed,
+//! and how much load each lane puts on its leader.
 //!
-//! Only the controller leader has this information, and sends it to any broker that asks. The status is a point-in-time
-//! view for display and planning, and no invariant depends on it.
+//! Only the controller leader has this information. It sends the status to any broker that asks. The status is a
+//! point-in-time view for display and planning, and no invariant depends on it.
 //!
 //! ```text
 //! crc32c u32 (of all that follows) | format u8 = 2 | tag u8 | 0 u16 | token u64 | fields
@@ -29,7 +29,7 @@ pub struct ReplicationStatus {
     pub reachable: Vec<BrokerId>,
     /// Progress of each lane whose leader has reported recently, sorted by lane.
     pub lanes: Vec<LaneProgress>,
-    /// The load of each lane in `lanes` for which it has been measured, sorted by lane.
+    /// The measured loads of the lanes in `lanes`, sorted by lane. Lanes without a measurement are omitted.
     pub loads: Vec<LaneLoad>,
     pub usage: Usage,
     /// The status of self-healing. `None` until a new cluster has its first lanes.
@@ -42,7 +42,7 @@ impl ReplicationStatus {
         self.lanes.get(at)
     }
 
-    /// Load of a lane on its leader.
+    /// The load that a lane puts on its leader.
     pub fn rates(&self, id: LaneId) -> Option<Rates> {
         let at = self.loads.binary_search_by_key(&id, |load| load.lane).ok()?;
         self.loads.get(at).map(|load| load.rates)
@@ -62,7 +62,7 @@ impl ReplicationStatus {
     /// Returns the request's token and the status.
     ///
     /// # Errors
-    /// If the bytes cannot have been produced by `encode`.
+    /// If `encode` could not have produced the bytes.
     pub fn decode(bytes: &[u8]) -> Result<(u64, Self), DecodeError> {
         let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
         if tag != 3 {
@@ -89,7 +89,7 @@ pub fn encode_request(token: u64) -> Vec<u8> {
 /// Returns the token of a request.
 ///
 /// # Errors
-/// If the bytes cannot have been produced by `encode_request`.
+/// If `encode_request` could not have produced the bytes.
 pub fn decode_request(bytes: &[u8]) -> Result<u64, DecodeError> {
     let (tag, mut reader) = Reader::new(bytes, FORMAT)?;
     let token = reader.u64()?;
@@ -116,7 +116,7 @@ impl AppliedMessage {
     }
 
     /// # Errors
-    /// If the bytes cannot have been produced by `encode`.
+    /// If `encode` could not have produced the bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         match codec::decode(FORMAT, bytes)? {
             (0u64, message) => Ok(message),

@@ -34,7 +34,7 @@ const TRANSFER_RETRY_AFTER: Nanos = Nanos::from_secs(30);
 const DRAIN_RETRY_AFTER: Nanos = Nanos::from_millis(500);
 /// A reassignment is cancelled if an added replica is unreachable for this long. A restart takes less time than this.
 const REASSIGN_SILENCE_MAX: Nanos = Nanos::from_secs(30);
-/// How long an offer of transfer candidates is valid. Leaders repeat their offers about every 100 ms.
+/// How long a leader's offer of transfer candidates stays valid. Leaders repeat their offers about every 100 ms.
 const OFFER_VALID_FOR: Nanos = Nanos::from_secs(1);
 /// How long a progress report is valid. Leaders send one each second.
 pub(super) const PROGRESS_VALID_FOR: Nanos = Nanos::from_secs(3);
@@ -59,7 +59,8 @@ impl CheckInputs<'_> {
         self.brokers.should_not_lead(broker, self.now, self.state)
     }
 
-    /// The earlier of `until` and the time at which the broker becomes unreachable without further contact.
+    /// Returns `until`, or the time at which the broker will count as unreachable if it stays silent, whichever is
+    /// earlier.
     fn until_unreachable(&self, broker: BrokerId, until: Monotonic) -> Monotonic {
         self.brokers.unreachable_at(broker).map_or(until, |at| at.min(until))
     }
@@ -81,7 +82,7 @@ impl Check {
     }
 }
 
-/// A broker as the leader of one epoch.
+/// Identifies a lane leader by its broker and its epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Leadership {
     pub broker: BrokerId,
@@ -103,7 +104,8 @@ enum Phase {
     Led {
         by: Leadership,
         since: Monotonic,
-        /// Number of the leadership transfer in progress, or of the last one, and when this broker first saw it.
+        /// The number of the current or most recent leadership transfer, and the time at which this broker first saw
+        /// that transfer.
         transfer: Option<(u64, Monotonic)>,
     },
 }
@@ -118,26 +120,27 @@ pub(super) struct TransferOffer {
 }
 
 /// The latest reports from lane leaders. A report may come from a former leader, or from a new leader whose appointment
-/// this broker has not applied yet. A report's epoch is therefore compared with the lane's when the report is used, not
-/// when it arrives.
+/// this broker has not applied yet. The report's epoch is therefore compared with the lane's epoch only when the report
+/// is used, and not on arrival.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct LeaderReports {
     pub offer: Option<TransferOffer>,
     /// A leader and a transfer number, set when that leader reports that the transfer's target has every entry.
     pub transfer_ready: Option<(Leadership, u64)>,
-    /// A broker that has reported that it does not lead this epoch, or no longer does.
+    /// A broker that has reported that it is not, or is no longer, the leader of this epoch.
     pub stepped_down: Option<Leadership>,
     progress: Option<(Leadership, LaneProgress, Monotonic)>,
     /// The log end in the previous progress report, if the same leader sent both that report and the latest one.
     pub earlier_end: Option<Lsn>,
     /// The lane's most recently measured load. After a leader change, this is the previous leader's measurement until
-    /// the new leader has one.
+    /// the new leader has made its own.
     pub load: Option<LaneLoad>,
 }
 
 impl LeaderReports {
     pub fn on_progress(&mut self, from: BrokerId, progress: LaneProgress, now: Monotonic) {
-        // Ignore a report from an older epoch, whose sender may not know yet that it was replaced.
+        // Ignore a report from an older epoch. Its sender may be a former leader that has not yet learned of its
+        // replacement.
         if self.progress.as_ref().is_none_or(|(known, ..)| known.epoch <= progress.epoch) {
             let from = Leadership { broker: from, epoch: progress.epoch };
             let earlier = self.progress.replace((from, progress, now));
@@ -167,7 +170,7 @@ struct Failures {
     leaderships: u32,
     /// The leaders appointed since the lane was last served, oldest first.
     leaders: Vec<BrokerId>,
-    /// When a transfer was last cancelled, by a timeout or because its target failed.
+    /// When a transfer was last cancelled because it timed out or its target failed.
     transfer_at: Option<Monotonic>,
 }
 
@@ -213,14 +216,14 @@ impl LaneSupervision {
         }
     }
 
-    /// The latest progress report of the current leader, unless it is too old.
+    /// The current leader's latest progress report, unless the report is too old.
     pub fn progress(&self, lane: &LaneRecord, now: Monotonic) -> Option<&LaneProgress> {
         let (from, progress, at) = self.reports.progress.as_ref()?;
         let is_current = Leadership::of(lane) == Some(*from) && now < *at + PROGRESS_VALID_FOR;
         is_current.then_some(progress)
     }
 
-    /// The leader and target of the transfer that the in-flight command starts.
+    /// If the in-flight command starts a transfer, returns the transfer's leader and target.
     pub fn proposed_transfer(&self) -> Option<[BrokerId; 2]> {
         self.proposal?.transfer
     }
@@ -347,7 +350,7 @@ impl LaneSupervision {
         Check::wait(inputs.until_unreachable(transfer.to, until))
     }
 
-    /// When this broker first saw this transfer of the current leader.
+    /// When this broker first saw the current leader's transfer with this number.
     fn transferring_since(&mut self, number: u64, now: Monotonic) -> Monotonic {
         match &mut self.phase {
             Phase::Led { transfer: Some((known, since)), .. } if *known == number => *since,
@@ -356,8 +359,8 @@ impl LaneSupervision {
         }
     }
 
-    /// Chooses a transfer target from the leader's offer. A draining broker transfers all its lanes concurrently, while
-    /// any other broker is involved in only one transfer at a time.
+    /// Chooses a transfer target from the leader's offer. A draining broker transfers all its lanes concurrently,
+    /// whereas any other broker is involved in only one transfer at a time.
     fn choose_transfer_target(
         &mut self,
         leader: Leadership,
@@ -385,14 +388,15 @@ impl LaneSupervision {
         Some(to)
     }
 
-    /// Appoints a leader if the replicas' replies allow an election, or begins another epoch if the replies never will.
+    /// Appoints a leader if the replicas' replies allow an election. If they will never allow one, begins another
+    /// epoch.
     fn check_election(&mut self, lane: &LaneRecord, inputs: &CheckInputs<'_>) -> Check {
         self.phase = Phase::Electing;
         if lane.is_leaving_one_replica()
             && let Some(Leadership { epoch, .. }) =
                 self.reports.stepped_down.filter(|leader| leader.epoch >= lane.epoch)
         {
-            // The replica has already used this epoch while it was the lane's only one, so fence the lane with a later
+            // The replica already used this epoch when it was the lane's only replica, so fence the lane with a later
             // epoch.
             return Check::propose(
                 Command::LaneFence { lane: lane.id, epoch: epoch.next() },
@@ -400,8 +404,8 @@ impl LaneSupervision {
             );
         }
 
-        // The stored fence may have a later epoch than the lane. It then belongs to a command that has not been applied
-        // here yet.
+        // The stored fence may have a later epoch than the lane. In that case the fence belongs to a command that has
+        // not been applied here yet.
         let Some(fence) = self.fence.as_mut().filter(|fence| fence.epoch() >= lane.epoch) else {
             return Check::wait(NEVER);
         };
@@ -433,8 +437,8 @@ impl LaneSupervision {
         }
 
         if lane.is_leaving_one_replica() {
-            // The lane was about to get more replicas, but its only existing one is damaged and cannot be elected.
-            // Cancel the reassignment, so that the lane serves as a single-replica lane again.
+            // The lane was about to gain replicas, but its only existing replica is damaged and cannot be elected.
+            // Cancel the reassignment, so that the lane resumes service with a single replica.
             let cancel = Command::LaneSetTransfer { lane: lane.id, epoch: lane.epoch, to: None };
             return Check::propose(cancel, inputs.now);
         }

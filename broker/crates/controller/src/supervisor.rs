@@ -54,7 +54,7 @@ impl Supervisor {
         self.failover.tick(now, state)
     }
 
-    /// Returns a transfer to a less loaded broker, if a check is due and finds one.
+    /// If a load check is due, looks for a leadership transfer to a less loaded broker, and returns its command.
     pub fn balance(&mut self, now: Monotonic, state: &State) -> Option<Command> {
         let balancer = self.balancer.as_mut().filter(|balancer| now >= balancer.next_check())?;
         balancer.check(now, state, &self.failover)

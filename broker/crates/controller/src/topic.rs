@@ -116,7 +116,7 @@ pub fn is_valid_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// The lane that stores a partition, for its whole life.
+/// The lane that stores a partition. A partition stays in the same lane for its whole life.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LaneAssignment {
     pub lane: LaneId,
@@ -141,7 +141,8 @@ impl PartitionRange {
     }
 }
 
-/// A topic. Each time partitions are added, they get a new range of consecutive ids after the earlier ranges.
+/// A topic. Each time partitions are added, they are assigned a new range of consecutive ids, which follows the earlier
+/// ranges.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Topic {
     pub id: TopicId,
@@ -149,7 +150,8 @@ pub struct Topic {
     /// The effective settings, derived from `configs` and the number of partitions.
     pub settings: TopicSettings,
     pub configs: TopicConfigs,
-    /// Ranges of partition ids, at least one, none empty. Their counts add up to the length of `assignments`.
+    /// The ranges of partition ids. There is at least one range, and no range is empty. Their counts add up to the
+    /// length of `assignments`.
     pub ranges: Vec<PartitionRange>,
     /// Lane of each partition, in the order of `ranges`.
     pub assignments: Vec<LaneAssignment>,
@@ -158,8 +160,8 @@ pub struct Topic {
     /// A checksum of the topic's queue names, or 0 if unknown. The leader of partition 0 keeps this up to date while
     /// the policy is `queue`.
     pub queues_digest: u32,
-    /// A keyed hash of each name covered by `queues_digest`. Empty if there is no cluster key, before cluster version
-    /// 3, or if the account that is charged for the topic has used up its share of config bytes.
+    /// A keyed hash of each name covered by `queues_digest`. Empty if there is no cluster key, if the cluster version
+    /// is below 3, or if the topic's holder has used up its share of config bytes.
     pub queue_marks: Vec<u64>,
 }
 
@@ -170,7 +172,7 @@ pub enum KeyConflict {
     Compacted,
     /// Partitions would be added to a topic that has a key-ordered queue.
     OrderedQueue,
-    /// Compaction would start on a topic to which partitions were added.
+    /// Compaction would be enabled on a topic that has gained partitions.
     AlreadyMoved,
 }
 
@@ -203,7 +205,7 @@ impl Topic {
         }
     }
 
-    /// Size of the largest batch that the topic accepts, with its header and after compression.
+    /// The size of the largest batch that the topic accepts, measured after compression and including the header.
     pub fn batch_bytes_max(&self) -> u32 {
         self.configs.integer(ConfigKey::MAX_MESSAGE_BYTES).min(BODY_BYTES_HARD as i64) as u32
     }
@@ -226,7 +228,8 @@ impl Topic {
         has_limit.then_some(limits)
     }
 
-    /// The fraction of a compacted partition, in thousandths, that must be new data before it is compacted again.
+    /// A compacted partition is compacted again only when new data makes up at least this fraction of it, in
+    /// thousandths.
     pub fn dirty_permille_min(&self) -> u16 {
         let ratio: f64 =
             self.configs.value(ConfigKey::MIN_CLEANABLE_DIRTY_RATIO).parse().unwrap_or(0.5);
@@ -290,7 +293,7 @@ impl Topic {
         Ok((settings, configs))
     }
 
-    /// The lane that stores new records of the partition. `None` if the topic does not have this partition.
+    /// The lane that stores the partition's new records. `None` if the topic does not have this partition.
     pub fn assignment(&self, partition: PartitionId) -> Option<LaneAssignment> {
         self.assignments.get(self.index_of(partition)? as usize).copied()
     }
@@ -318,7 +321,7 @@ impl Topic {
         None
     }
 
-    /// The first partition that a lane stores.
+    /// The topic's first partition in this lane.
     pub fn partition_in(&self, lane: LaneId) -> Option<PartitionId> {
         self.partitions().find(|(_, assignment)| assignment.lane == lane).map(|(id, _)| id)
     }

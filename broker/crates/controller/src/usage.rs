@@ -1,8 +1,8 @@
-//! Disk usage as brokers report it to the controller leader, and the decisions based on it: which disk gets a new
+//! Tracks the disk usage that brokers report to the controller leader, and uses it to decide which disk gets a new
 //! replica, how to relieve a full disk, and when an erasure is finished.
 //!
-//! Reports are a few seconds old, and a new leader starts with none. No invariant depends on them, except that an
-//! erasure finishes only once every replica has reported completion.
+//! Reports are a few seconds old, and a new leader starts with none. No invariant depends on the reports, except that
+//! an erasure finishes only once every replica has reported completion.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,8 +34,8 @@ impl Usage {
         self.disks.insert(from, disks);
     }
 
-    /// Called when a broker reports a replica. Returns the command that finishes the lane's erasure if this was the
-    /// last replica to complete it.
+    /// Called when a broker reports a replica. If this replica was the last to complete the lane's erasure, returns the
+    /// command that finishes the erasure.
     pub fn on_replica(
         &mut self,
         state: &State,
@@ -54,9 +54,9 @@ impl Usage {
         let all = lane.replicas_in_all_sets().map(|replica| self.erasure(lane, replica.broker));
         let all: Vec<ErasureProgress> = all.collect::<Option<_>>()?;
 
-        // Each replica reports where its log ended when the erasure began. A lagging follower may still receive batches
-        // of a deleted topic from before that position, so the erasure is finished only when every log has reached the
-        // highest of these LSNs.
+        // Each replica reports where its log ended when the erasure began. A deleted topic's batches may precede that
+        // position, and a lagging follower may still receive them, so the erasure is finished only when every log has
+        // reached the highest of these LSNs.
         let start_lsn = all.iter().map(|progress| progress.start_lsn).max()?;
         let is_over =
             all.iter().all(|progress| progress.bytes_left == 0 && progress.end >= start_lsn);
@@ -92,7 +92,7 @@ impl Usage {
         reports.map(|usage| usage.bytes).max().unwrap_or(0)
     }
 
-    /// The broker's last disk report, unless a replica has moved to another disk since.
+    /// The broker's last disk report, unless a replica has moved to another disk since that report.
     pub fn reported_disks(&self, state: &State, broker: BrokerId) -> Option<&[DiskUsage]> {
         let has_moved = |lane: &LaneRecord| {
             let reported = self.replica(lane.id, broker).zip(lane.replica(broker));
@@ -101,7 +101,7 @@ impl Usage {
         self.disks.get(&broker).filter(|_| !state.lanes().iter().any(has_moved)).map(Vec::as_slice)
     }
 
-    /// The working disks of a broker, each with the replicas on it. This includes replicas that a reassignment is
+    /// The broker's working disks, each with the replicas that it stores. This includes replicas that a reassignment is
     /// adding or removing.
     pub fn disks(&self, state: &State, broker: &BrokerRecord) -> Disks {
         let reported = self.disks.get(&broker.id).map_or(&[][..], Vec::as_slice);
@@ -144,8 +144,8 @@ impl Usage {
         brokers.iter().map(place).collect()
     }
 
-    /// Builds the command that moves a replica from one of the broker's full disks to a disk with space, or to the disk
-    /// that the pools require. Only one move runs at a time.
+    /// Builds the command that moves one of the broker's replicas, either from a full disk to a disk with space, or to
+    /// the disk that the pools require. Only one move runs at a time.
     pub fn relieve_full_disk(&self, state: &State, broker: &BrokerRecord) -> Option<Command> {
         let is_moving =
             |lane: &LaneRecord| lane.disk_move.is_some_and(|moving| moving.broker == broker.id);

@@ -21,7 +21,7 @@ pub struct View {
     /// Version of the previous view. `changed_topics` lists the topics created, deleted or changed since then.
     previous_version: u64,
     changed_topics: Vec<TopicId>,
-    /// Whether part of the metadata could not be read, so that topics may be missing from this view.
+    /// True if part of the metadata could not be read, in which case topics may be missing from this view.
     is_incomplete: bool,
     /// Whether other brokers have reported that this broker was removed. This broker's own state may not include the
     /// removal yet.
@@ -45,7 +45,8 @@ pub struct PartitionLocation {
 }
 
 impl View {
-    /// Creates the view for broker `me`. `changed` lists the topics that differ from version `since`, in any order.
+    /// Creates the view for broker `me`. `changed` lists the topics that have changed since version `since`, in any
+    /// order.
     pub fn new(me: BrokerId, state: State, since: u64, changed: Vec<TopicId>) -> Self {
         Self { me, state, previous_version: since, changed_topics: changed, ..Self::default() }
     }
@@ -55,7 +56,7 @@ impl View {
         Self { me, state, is_incomplete: true, ..Self::default() }
     }
 
-    /// The last view of a broker whose removal was reported by another broker.
+    /// The final view for a broker that has learned of its own removal from another broker.
     pub fn removed(me: BrokerId, state: State) -> Self {
         Self { me, state, is_notified_of_removal: true, ..Self::default() }
     }
@@ -65,15 +66,15 @@ impl View {
         Self { single_broker: Some(own), ..self }
     }
 
-    /// Sets the metadata version of the last change to this broker's replicas that the broker may have applied before
-    /// it restarted.
+    /// Sets the metadata version at which this broker's replicas last changed, counting every change that the broker
+    /// may have applied before it restarted.
     pub fn with_placement_version_min(self, placement_version_min: u64) -> Self {
         Self { placement_version_min, ..self }
     }
 
     /// Whether this view may be older than a change that the broker carried out before it restarted, such as moving,
-    /// converting or deleting a replica. This can happen because Raft keeps its commands across a restart, but forgets
-    /// that the last ones were committed.
+    /// converting or deleting a replica. This can happen because Raft's log survives a restart, but Raft forgets that
+    /// the last commands in it were committed.
     pub fn may_have_stale_placement(&self) -> bool {
         self.version() < self.placement_version_min
     }
@@ -82,7 +83,7 @@ impl View {
         Self { led_elsewhere, ..self }
     }
 
-    /// The last epoch in which another broker may have led the lane, or 0 if this process knows of none.
+    /// The last epoch in which another broker may have led the lane, or 0 if this process knows of no such epoch.
     ///
     /// Compare this value between two views to learn whether another broker was leader in between. The lane's own epoch
     /// does not show that, because it also increases under the same leader, for example in a reassignment.
@@ -114,8 +115,8 @@ impl View {
         self.state.lanes().iter().filter(is_new).map(|lane| lane.id).collect()
     }
 
-    /// Topics that may differ from an earlier view. Returns all topics of both views if this view is not the direct
-    /// successor of `earlier`.
+    /// Topics that may differ from an earlier view. If this view does not directly follow `earlier`, returns all topics
+    /// of both views.
     pub fn topics_changed_since(&self, earlier: &Self) -> Vec<TopicId> {
         let is_next = self.previous_version == earlier.version()
             && !self.is_incomplete
@@ -179,7 +180,7 @@ impl View {
         Some(PartitionLocation { broker, shard: lane.shard_in(layout), assignment: link })
     }
 
-    /// Shard of this broker that has a replica of the partition, as leader or follower.
+    /// The local shard that holds a replica of the partition, as leader or follower.
     pub fn local_replica_shard(
         &self,
         partition: PartitionId,
@@ -191,7 +192,7 @@ impl View {
     }
 
     /// Lanes with a replica on this shard, sorted by id. During a reassignment, this includes replicas in the previous
-    /// set, which still counts, and in the target set, which is being added.
+    /// set, which still counts toward quorums, and replicas that the target set is adding.
     pub fn lanes_of(
         &self,
         shard: ShardId,

@@ -11,20 +11,21 @@ use corelog_protocol::ids::Offset;
 
 const RECORDS_PER_BATCH: u32 = 1024;
 
-/// A change of state. Its key in the log is the name of the changed object.
+/// A change of state. The record's key in the log is the name of the changed object.
 pub trait JournalRecord: Sized {
     /// Encodes the record as the value to store in the log, which must be less than 14 KiB.
     fn encode(&self) -> Vec<u8>;
 
     fn decode(bytes: &[u8]) -> Result<Self, DecodeError>;
 
-    /// Heap bytes that the record does not share with the state. Only records that may be large need to count them.
+    /// Heap bytes that the record does not share with the state. Only records that may be large need to report these
+    /// bytes.
     fn own_bytes(&self) -> usize {
         0
     }
 }
 
-/// Decodes the records in a batch written by a journal, each with the name of its object.
+/// Decodes a batch that a journal has written. Yields each record together with the name of the object that it changes.
 pub fn decode_batch<'a, R: JournalRecord>(
     batch: &BatchView<'a>,
 ) -> impl Iterator<Item = Result<(&'a str, R), DecodeError>> {
@@ -52,7 +53,7 @@ impl<R> Default for Journal<R> {
 }
 
 impl<R: JournalRecord> Journal<R> {
-    /// Sets the offset at which the journal continues, once the partition's replay has ended there.
+    /// Sets the offset at which the journal continues. Called when the partition's replay has ended at that offset.
     pub fn start_at(&mut self, offset: Offset) {
         self.start = offset;
     }

@@ -1,9 +1,9 @@
 //! State machines whose state is a fold over the records of one partition: consumer groups, work queues and
 //! transactional ids.
 //!
-//! Each takes requests and the current time as input, and writes its changes to a [`journal`]. This crate knows nothing
-//! about logs or connections: the shard replays the partition, appends the journal, and holds replies back until their
-//! records are committed.
+//! Each state machine takes requests and the current time as input, and writes its changes to a [`journal`]. This crate
+//! knows nothing about logs or connections: the shard replays the partition, appends the journal, and holds replies
+//! back until their records are committed.
 
 #![forbid(unsafe_code)]
 

@@ -59,8 +59,8 @@ use crate::process::start::{Prepared, Resources};
 use crate::process::start_error::StartError;
 use crate::process::{log_queue, security, watchdog};
 
-/// How often the data directories' age counter is incremented. If a disk is restored from a copy made less than this
-/// long ago, the broker may not notice.
+/// How often the data directories' age counter is incremented. If a disk is restored from a copy that is more recent
+/// than this interval, the broker may not notice the restore.
 const AGE_INTERVAL: Nanos = Nanos::from_secs(600);
 /// Backoff between checks of whether the cluster has registered the current age.
 const AGE_CHECKS: Backoff = Backoff { first: Nanos::from_secs(2), longest: AGE_INTERVAL };
@@ -92,7 +92,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// Starts the shards and the `monitor`. Returns when all shards have recovered and accept connections.
+    /// Starts the shards and the `monitor`. Returns when all shards have recovered and are accepting connections.
     ///
     /// # Errors
     /// If the host, the configuration or a data directory prevents startup. In that case nothing is left running.
@@ -286,8 +286,8 @@ impl Driver {
     /// directory can be recognized by its lower age.
     ///
     /// The age increases only once the cluster has registered the current value, so a broker running on a stale copy
-    /// never catches up with the registered age. A standalone broker has no `number`, and only compares its directories
-    /// with each other.
+    /// never catches up with the registered age. A standalone broker has no `number`, so it only compares its
+    /// directories with each other.
     fn start_age_thread(
         &self,
         directories: Directories,
@@ -345,8 +345,8 @@ impl Driver {
         self.identity.cluster
     }
 
-    /// Stops gracefully: the shards reject new work, make all acknowledged data durable, and close. Shards that have
-    /// not stopped after `runtime.stop_ms_max` are aborted with a log line.
+    /// Stops gracefully: the shards reject new work, make all acknowledged data durable, and close. If a shard has not
+    /// stopped after `runtime.stop_ms_max`, the driver aborts it and logs a message.
     pub fn stop(mut self) {
         // Stop the monitor first. Shutting down closes the links to the other brokers, and the monitor would report
         // them all as unreachable.
@@ -393,8 +393,8 @@ impl Driver {
     pub fn set_clock_ahead(&self, time: Duration) {
         crate::disk::delays::assert_enabled();
         self.shards.iter().for_each(|shard| shard.handle.send(Command::ClockAhead(time)));
-        // Wait for the change to take effect. A shard handles commands in order, so once it returns its counters it has
-        // handled the command above. The shard then rereads its wall clock within a millisecond.
+        // Wait for the change to take effect. A shard handles commands in order, so by the time it returns its
+        // counters, it has handled the command above. The shard then rereads its wall clock within a millisecond.
         self.counters();
         std::thread::sleep(Duration::from_millis(2));
     }
@@ -458,7 +458,7 @@ impl Driver {
         self.space_thread = None;
         self.file_thread = None;
         self.monitor_thread = None;
-        // The age thread queries the first shard and writes to the directories, so stop it first.
+        // The age thread queries the first shard and writes to the directories, so stop that thread first.
         let deadline = Instant::now() + self.stop_time_max;
         let mut hung = self.age_thread.take().is_some_and(|ages| !ages.end(deadline));
         if let Some(gate) = self.gate.take() {

@@ -4,11 +4,11 @@
 //! Start reading at [`Driver`].
 //!
 //! - `executor` is the thread of one shard, with the loop around `step`.
-//! - `net` handles sockets and TLS, and `disk` files and directories.
+//! - `net` handles sockets and TLS, and `disk` handles files and directories.
 //! - `process` handles startup, signals, and the threads for health, audit, keys and logging.
 //! - `config` reads the settings.
 //!
-//! The driver is the same with and without io_uring: `corelog_runtime` has the calls that differ. The driver knows
+//! The driver is the same with and without io_uring: the calls that differ are in `corelog_runtime`. The driver knows
 //! nothing of the client.
 
 mod broker;

@@ -1,4 +1,5 @@
-//! Health checks for certificate names: a `tls.principal` that is not in effect, and ACL rules that can never match.
+//! Health checks for certificate names. They report a `tls.principal` setting that is not in effect, and ACL rules that
+//! can never match.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -100,8 +101,8 @@ fn dead_rules(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
 }
 
-/// Finds a Deny rule whose certificate subject is probably reversed or truncated, so that it matches no client. The
-/// rule is not reported if other Deny rules block the usual form of the subject at least as broadly.
+/// Finds a Deny rule whose certificate subject is probably reversed or truncated, in which case the rule matches no
+/// client. The rule is not reported if other Deny rules block the usual form of the subject at least as broadly.
 fn doubtful_deny(state: &State, own: Option<&CertificateNaming>) -> Option<Found> {
     let naming = state.certificate_naming(own)?;
     let denies = || state.access().rules().filter(|rule| rule.permission == Permission::Deny);
@@ -131,8 +132,8 @@ fn doubtful_deny(state: &State, own: Option<&CertificateNaming>) -> Option<Found
     Some(Found { condition: Condition::RuleNeverMatches, summary, advice })
 }
 
-/// Whether the Deny rules in `usual` together block the subject that `doubtful` was meant for, in every case that
-/// `doubtful` was meant to cover.
+/// Whether the Deny rules in `usual` together do the job that `doubtful` was meant to do: they must block its intended
+/// subject in every case that it covers.
 fn is_settled(doubtful: &Rule, usual: &[&Rule]) -> bool {
     let covering = usual.iter().filter(|rule| {
         rule.kind == doubtful.kind

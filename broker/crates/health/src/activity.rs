@@ -1,4 +1,5 @@
-//! The part of a report that no health check depends on. Every broker builds the console's cluster time series from it.
+//! The part of a report that no health check depends on. Every broker uses this part to build the cluster's time series
+//! for the console.
 
 use corelog_base::codec::fields;
 use corelog_base::limits::SHARDS_MAX;
@@ -7,9 +8,10 @@ use corelog_protocol::message::{SLOW_REQUESTS_MAX, SlowRequest};
 
 /// The most groups that a report lists. The same limit applies to queues.
 pub const BACKLOGS_MAX: usize = 100;
-/// The upper bound of the first produce latency bucket. Each subsequent bound is twice the previous one.
+/// The upper bound of the first bucket in the produce latency histogram. Each subsequent bound is twice the previous
+/// one.
 pub const FIRST_BOUND_US: u64 = 8;
-/// The number of bucket bounds. The last is 4.2 s, and one additional bucket has no upper bound.
+/// The number of bucket bounds. The last bound is 4.2 s, and one additional bucket has no upper bound.
 pub const BOUNDS: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -23,7 +25,8 @@ pub struct Activity {
     pub backlogs: Backlogs,
 }
 
-/// Cumulative counts since the shard started. A reader subtracts two samples, so missing a report loses nothing.
+/// Cumulative counts since the shard started. A reader subtracts two samples, so nothing is lost if the reader misses a
+/// report.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ShardTotals {
     pub busy_us: u64,
@@ -32,11 +35,12 @@ pub struct ShardTotals {
     pub records_in: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
-    /// A histogram of acknowledged produce requests, by the time that they spent in the broker. See [`BOUNDS`].
+    /// A histogram of the time that acknowledged produce requests spent in the broker. See [`BOUNDS`].
     pub produce_buckets: Vec<u64>,
 }
 
-/// The groups that a broker coordinates, and the queues whose first partition it leads. Those furthest behind come first.
+/// The groups that a broker coordinates, and the queues whose first partition that broker leads. The groups and queues
+/// that are furthest behind come first.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Backlogs {
     pub groups: Vec<(Box<str>, Backlog)>,

@@ -11,14 +11,14 @@ use super::holds::Symptom;
 use super::report::{BrokerReport, CrowdingCause, Disk, Fault};
 use super::wording::duration;
 
-/// A disk that will fill up within this time counts as nearly full, once it has been growing for `GROWTH`.
+/// A disk counts as nearly full if it will fill up within this time and its usage has been growing for `GROWTH`.
 const FULL_SOON_SECONDS: u64 = 3_600;
 const GROWTH: Nanos = Nanos::from_secs(120);
-/// A certificate that expires within this time is a critical problem.
+/// It is a critical problem if a certificate expires within this time.
 const CERTIFICATE_CRITICAL_SECONDS: u64 = 86_400;
 
 pub fn apply(cx: &mut Evaluation<'_>) {
-    // Disk problems do not go away when their broker becomes unreachable, so old reports count here.
+    // A disk's problems persist when its broker becomes unreachable, so old reports count here.
     for (id, report) in
         cx.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.report.as_ref()?)))
     {
@@ -118,8 +118,8 @@ fn check_disk(
     cx.add(condition, format!("{id}/{directory}"), summary, advice);
 }
 
-/// Returns advice on how to free disk space. Trimming topics is suggested only if their records take up a significant
-/// part of the disk.
+/// Returns advice on how to free disk space. The advice suggests trimming topics only if their records take up a
+/// significant part of the disk.
 fn space_advice(disk: &Disk) -> &'static str {
     if disk.live_bytes >= disk.used_bytes.saturating_add(disk.free_bytes) / 4 {
         "add a disk to `data`, or find large topics with `corelog topic list` and trim them or shorten their retention"

@@ -56,12 +56,13 @@ pub struct FailedRead {
 pub struct KeeperReport {
     pub point_failure: Option<Box<str>>,
     pub inspection_failure: Option<Box<str>>,
-    /// How many lanes the running inspection has checked, and the total number.
+    /// How many lanes the running inspection has checked, and the total number of lanes.
     pub inspection: Option<(u64, u64)>,
 }
 
 impl BucketReport {
-    /// Adds the activity of another shard or broker. If both have a failure of the same kind, the first is kept.
+    /// Adds the activity of another shard or broker. If both have a failure of the same kind, the existing failure is
+    /// kept.
     pub fn add(&mut self, other: Self) {
         self.lanes.extend(other.lanes);
         self.requests.add(other.requests);
@@ -108,8 +109,8 @@ pub fn status(state: &State, activity: Option<BucketActivity>, now: Wall) -> Buc
     let (bucket_state, url, reason) = match &record.role {
         BucketRole::Attaching { url, .. } => (BucketState::Attaching, &**url, ""),
         BucketRole::Owner => (BucketState::Owner, &*record.url, ""),
-        // The first attempt to attach a bucket has failed. No record is stored there, so report that the cluster has no
-        // bucket.
+        // The first attempt to attach a bucket has failed. The bucket holds no records from this cluster, so report
+        // that the cluster has no bucket.
         BucketRole::ReadOnly { reason } if record.generation == 0 => {
             (BucketState::None, "", &**reason)
         }

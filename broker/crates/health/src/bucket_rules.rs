@@ -18,10 +18,10 @@ const UPLOAD_FAILURE_TIME: Nanos = Nanos::from_secs(10);
 /// How long the newest restore point must stay too old before the problem is reported. After a startup or failover,
 /// creating the next restore point takes a moment.
 const OLD_POINT_TIME: Nanos = Nanos::from_secs(10);
-/// The newest restore point counts as too old after this many intervals, or after a minute if that is longer.
+/// The newest restore point counts as too old after this many intervals or after one minute, whichever is longer.
 const POINT_INTERVALS_MAX: u64 = 3;
 const POINT_AGE_MS_MIN: u64 = 60_000;
-/// How much of a problem found by an inspection is quoted in a summary.
+/// The maximum length at which a summary quotes an inspection's result.
 const FINDING_BYTES_MAX: usize = 280;
 
 const CHECK_BUCKET: &str = "check the bucket, and the network and credentials of that broker";
@@ -33,7 +33,7 @@ const PUT_BACK_OR_ACCEPT: &str = "find out who deletes or changes its objects; p
 const UPGRADE_TO_REPAIR: &str = "put the objects back from their older versions, or run `corelog \
     cluster upgrade`, after which the cluster repairs the bucket";
 
-/// Returns the cluster's tiered storage activity, if it has a bucket. Runs after the disk checks.
+/// Returns the cluster's tiered storage activity, if the cluster has a bucket. Runs after the disk checks.
 pub fn apply(cx: &mut Evaluation<'_>) -> Option<BucketActivity> {
     let facts = cx.facts;
     let record = facts.view.state().bucket().filter(|record| record.generation > 0)?;

@@ -1,7 +1,7 @@
 //! Finds each lane's busiest partitions, and builds the remark about hot partitions that share a lane.
 //!
-//! A partition never leaves its lane, and one core leads a lane, so no amount of balancing can separate two hot
-//! partitions in the same lane.
+//! A partition never leaves its lane, and each lane is led by a single core, so no amount of balancing can separate two
+//! hot partitions in the same lane.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ const WINDOW: Nanos = Nanos::from_secs(5);
 pub(super) const LANES_MAX: usize = 64;
 pub(super) const PARTITIONS_MAX: usize = 10;
 
-/// The traffic of a lane per second.
+/// A lane's traffic per second.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BusyLane {
     pub lane: LaneId,
@@ -127,7 +127,7 @@ fn busiest_first(
 }
 
 /// The sum of all brokers' reports about a lane. The leader's report alone is not enough, because followers serve
-/// readers too, and the leader may just have changed.
+/// readers too, and the lane may have just changed its leader.
 pub(super) fn sum_of<'a>(
     lane: LaneId,
     reports: impl Iterator<Item = &'a BrokerReport>,
@@ -143,7 +143,8 @@ pub(super) fn sum_of<'a>(
     BusyLane { lane, rates, partitions: busiest_first(partitions) }
 }
 
-/// Describes the busiest lane that has two hot partitions and more than 1.5 times the average load per core.
+/// Describes the busiest of the lanes that have two hot partitions and carry more than 1.5 times the average load per
+/// core.
 pub(super) fn remark(state: &State, reports: &[&BrokerReport]) -> Option<String> {
     let mut loads: BTreeMap<LaneId, u128> = BTreeMap::new();
     for part in reports.iter().flat_map(|report| &report.busy_lanes) {
@@ -159,7 +160,8 @@ pub(super) fn remark(state: &State, reports: &[&BrokerReport]) -> Option<String>
     heavy.into_iter().find_map(|(lane, lane_load)| {
         let partitions = sum_of(lane, reports.iter().copied()).partitions;
         let [(first, first_rates), (second, second_rates), ..] = partitions[..] else { return None };
-        // A lane whose load is nearly all in one partition would be just as hot anywhere.
+        // If nearly all of a lane's load comes from one partition, that partition would be just as hot in any other
+        // lane.
         let is_shared = lane_load > u128::from(load(first_rates)) * 5 / 4;
         let name = |partition| {
             let topic = state.topic_of(partition)?;

@@ -21,8 +21,8 @@ const GRACE: Nanos = Nanos::from_secs(5);
 const DIAL: Nanos = Nanos::from_secs(1);
 const MISSING: Nanos = Nanos::from_secs(10);
 const CLOCK_OFF_MS: u64 = 2_000;
-/// An account is reported when it uses more than this percentage of its share. An account with 10,000 topics stays
-/// below this percentage.
+/// An account is reported when it uses more than this percentage of its share. The threshold is high enough that an
+/// account with 10,000 topics stays below it.
 const METADATA_SHARE_PERCENT: usize = 90;
 
 pub fn apply(cx: &mut Evaluation<'_>) {
@@ -33,8 +33,8 @@ pub fn apply(cx: &mut Evaluation<'_>) {
     let unreachable = find_unreachable(cx);
     cx.unreachable.clone_from(&unreachable);
     if is_cut_off(cx) {
-        // This broker is the one that is cut off, and the others may be healthy. Report only that, because any problem
-        // reported about the other brokers or about quorums would be a guess.
+        // This broker is the one that is cut off, and the others may be healthy. Report only this broker's isolation,
+        // because any problem reported about the other brokers or about quorums would be a guess.
         report_cut_off(cx);
     } else {
         report_unreachable(cx);
@@ -47,7 +47,7 @@ pub fn apply(cx: &mut Evaluation<'_>) {
     check_metadata_shares(cx);
 }
 
-/// Reports the largest account that has nearly used up its share of topics, partitions or configs.
+/// Among the accounts that have nearly used up their share of topics, partitions or configs, reports the largest.
 fn check_metadata_shares(cx: &mut Evaluation<'_>) {
     let shares = cx.facts.view.state().shares();
     let mut nearly_full: Vec<_> =
@@ -138,7 +138,7 @@ fn break_quorum(cx: &Evaluation<'_>, is_absent: impl Fn(&BrokerId) -> bool) -> b
     voters.iter().filter(|voter| is_absent(voter)).count() > voters.len().saturating_sub(1) / 2
 }
 
-/// Whether this broker cannot reach a quorum, while the silent brokers may have one among themselves.
+/// True if this broker cannot reach a quorum, but the silent brokers may form one among themselves.
 fn is_cut_off(cx: &Evaluation<'_>) -> bool {
     let voters = &cx.facts.voters;
     let may_serve =
@@ -147,7 +147,7 @@ fn is_cut_off(cx: &Evaluation<'_>) -> bool {
     silent.count() > voters.len() / 2
 }
 
-/// Why the broker has not been admitted yet, if it is running with empty data directories.
+/// If the broker is running with empty data directories, returns the reason why it has not been admitted yet.
 fn admission_wait(cx: &Evaluation<'_>, id: BrokerId) -> Option<AdmissionWait> {
     cx.facts.waiting_empty.iter().find(|(waiting, _)| *waiting == id).map(|(_, wait)| *wait)
 }
@@ -183,7 +183,7 @@ fn report_unreachable(cx: &mut Evaluation<'_>) {
     }
 }
 
-/// Reports processes that use a running broker's number with different data directories.
+/// Reports processes that claim a running broker's number but have different data directories.
 fn report_twins(cx: &mut Evaluation<'_>) {
     for &(id, wait) in &cx.facts.waiting_empty {
         if wait == AdmissionWait::FormerRuns && !cx.unreachable.contains(&id) {
@@ -197,8 +197,8 @@ fn report_twins(cx: &mut Evaluation<'_>) {
     }
 }
 
-/// Advice on how to copy a broker's replicas elsewhere. Returns `None` without a quorum, because the command needs a
-/// quorum.
+/// Advice on how to copy a broker's replicas elsewhere. Returns `None` if there is no quorum, because the suggested
+/// command requires one.
 fn replacement(cx: &Evaluation<'_>, id: BrokerId) -> Option<String> {
     if break_quorum(cx, |voter| cx.unreachable.contains(voter)) {
         return None;
@@ -326,8 +326,8 @@ fn has_failed_log(cx: &Evaluation<'_>, broker: BrokerId, lane: LaneId) -> bool {
     report.is_some_and(|report| report.faults.iter().any(is_failure) && !report.has_lost_file(lane))
 }
 
-/// Reports lanes that have fewer replicas than they should, even though more are possible. This happens when brokers
-/// have joined or a change was interrupted.
+/// Reports lanes that have too few replicas although the cluster could provide more. This happens when brokers have
+/// joined or a change was interrupted.
 fn check_replica_count(cx: &mut Evaluation<'_>) {
     let state = cx.facts.view.state();
     let brokers = state.brokers().filter(|broker| !state.is_draining(broker.id)).count();
@@ -349,7 +349,7 @@ fn check_replica_count(cx: &mut Evaluation<'_>) {
     );
 }
 
-/// Lanes in the same state, and the brokers that they are missing.
+/// A set of lanes that are in the same state, together with the brokers whose replicas are missing.
 #[derive(Default)]
 struct Affected {
     lanes: Vec<LaneId>,
@@ -377,7 +377,8 @@ impl Affected {
 fn check_quorums(cx: &mut Evaluation<'_>, absent: &BTreeSet<(LaneId, BrokerId)>) {
     let mut served: BTreeSet<_> =
         cx.reports().flat_map(|(_, report)| &report.served).copied().collect();
-    // A broker that is starting or out of date may not know the controller, and is already reported by another check.
+    // A broker that is starting or out of date may not know the controller, and another check already reports such a
+    // broker.
     let has_own_finding = match cx.facts.membership {
         Membership::Starting => true,
         Membership::OutOfDate => is_any_current(cx),

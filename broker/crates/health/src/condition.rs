@@ -1,10 +1,11 @@
-//! The kinds of problems. Their names are part of the product: they are on the wire, in log lines and in metrics.
+//! The kinds of problems. Their names are part of the public interface: they appear on the wire, in log lines and in
+//! metrics.
 
 use corelog_protocol::message::Severity;
 
 macro_rules! conditions {
     ($($variant:ident: $name:literal, $severity:ident;)*) => {
-        /// A kind of problem. Critical ones come first, and causes before their consequences.
+        /// A kind of problem. Critical ones come first, and a cause comes before its consequences.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Condition {
             $($variant,)*

@@ -1,8 +1,8 @@
 //! Disk space quotas: measures usage, warns about it, and finds the partitions that must reject records.
 //!
-//! Each broker reports the live bytes in the lanes that it leads, and each broker sums the reports, so a record counts
-//! once and quotas are enforced without a controller. When in doubt, the sum errs on the low side, because a failover
-//! must not make a producer fail.
+//! Each broker reports the live bytes in the lanes that it leads, and each broker sums all the reports. A record
+//! therefore counts only once, and quotas can be enforced without a controller. When in doubt, the sum errs on the low
+//! side, because a failover must not make a producer fail.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ use super::observation::{ClusterFacts, Observation};
 #[derive(Debug, Default)]
 pub struct DiskQuotas {
     uses: Vec<DiskQuotaUse>,
-    /// The partitions under a full quota, sorted and disjoint.
+    /// The partitions that are covered by a full quota. The ranges are sorted and disjoint.
     full: Vec<FullRange>,
 }
 
@@ -39,7 +39,7 @@ impl DiskQuotas {
         &self.uses
     }
 
-    /// The usage of a quota that covers this partition and was full when measured.
+    /// If a quota covers this partition and was full at the last measurement, returns that quota's usage.
     #[inline]
     pub fn full_quota_of(&self, partition: PartitionId) -> Option<&DiskQuotaUse> {
         let behind = self.full.partition_point(|range| range.first <= partition);
@@ -59,7 +59,8 @@ pub struct LedBytes {
 
 fields!(LedBytes { epoch_sum, uses });
 
-/// The live bytes of this broker's partitions, including those that it only follows. Empty while no quota exists.
+/// The live bytes of this broker's partitions, including partitions for which this broker is only a follower. Empty
+/// while no quota exists.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionSizes(BTreeMap<PartitionId, u64>);
 
@@ -72,7 +73,7 @@ impl PartitionSizes {
             return LedBytes::default();
         }
 
-        // Replace all sizes if the observations include full inventories, which only some do. Then apply the sizes of
+        // Only some observations include full inventories. If these do, replace all sizes. Then apply the sizes of
         // recently grown partitions, which every observation includes.
         if shards.iter().all(|shard| shard.inventory.is_some()) {
             let inventories = shards.iter().flat_map(|shard| &shard.inventory);

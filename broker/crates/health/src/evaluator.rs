@@ -23,10 +23,10 @@ use super::{
     pool_rules, share_rules,
 };
 
-/// A linked broker is unreachable after this time without a report, plus `cluster.detect_ms`.
+/// A linked broker counts as unreachable if it sends no report for this long plus `cluster.detect_ms`.
 const SILENCE: Nanos = Nanos::from_secs(3);
-/// The most that the evaluator's clock advances between two evaluations. Otherwise a broker whose process was paused
-/// would conclude that its peers had been silent.
+/// The most that the evaluator's clock advances between two evaluations. Without this limit, a broker whose process was
+/// paused would conclude that its peers had been silent.
 const EVALUATION_MAX: Nanos = Nanos::from_millis(1_500);
 
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ pub struct KnownBroker {
     pub address: Option<SocketAddr>,
     /// The latest report, however old.
     pub report: Option<BrokerReport>,
-    /// How far the broker's clock is ahead of ours, minus the report's transit time.
+    /// How far the broker's clock is ahead of this broker's clock, minus the report's transit time.
     pub clock_ahead_ms: i64,
     /// When the latest report arrived. `None` if the broker is unreachable.
     reported_at: Option<Monotonic>,
@@ -128,7 +128,7 @@ impl Evaluator {
         for (key, finding) in &mut self.findings {
             let known = before.remove(key);
             finding.since_ms = known.as_ref().map_or(finding.since_ms, |earlier| earlier.since_ms);
-            // A starting broker logs each change in the list of brokers that it waits for.
+            // A starting broker waits for a list of other brokers, and logs each change to that list.
             if known.is_none_or(|earlier| key.0 == Condition::BrokerNotReady && earlier != *finding)
             {
                 changes.push(Change::Began(finding.clone()));
@@ -186,7 +186,7 @@ impl Evaluator {
         &self.disk_quotas
     }
 
-    /// The followers that their leaders report as out of sync.
+    /// The followers that are out of sync according to their leaders.
     ///
     /// A broker that has just started may be far behind, so its own replicas also count as out of sync until their
     /// leaders have reported.
@@ -205,12 +205,12 @@ impl Evaluator {
         replicas
     }
 
-    /// Whether the leaders of all replicas on this broker report them as in sync.
+    /// Whether every replica on this broker is in sync according to its leader.
     fn is_in_sync(&self, facts: &ClusterFacts) -> bool {
         let is_behind = self.out_of_sync(facts).iter().any(|(_, broker)| *broker == self.me);
 
-        // Also require that every lane is being served. A lane without a leader reports no follower as out of sync,
-        // which would look like being in sync.
+        // Also require that every lane is being served. A lane without a leader reports no follower as out of sync, so
+        // its followers would wrongly appear to be in sync.
         let reports = self.brokers.values().filter_map(KnownBroker::current_report);
         let served: BTreeSet<LaneId> =
             reports.flat_map(|report| report.served.iter().copied()).collect();

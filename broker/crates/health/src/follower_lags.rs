@@ -11,7 +11,7 @@ use corelog_protocol::ids::{BrokerId, LaneId, Lsn};
 use super::observation::Follower;
 use super::report::Fault;
 
-/// A follower is far behind if it lacks entries of this age.
+/// A follower counts as far behind if it is missing entries that are at least this old.
 const BEHIND: Nanos = Nanos::from_secs(10);
 
 #[derive(Debug, Default)]
@@ -88,7 +88,7 @@ impl Lag {
         self.unreached.retain(|(_, end)| Some(*end) > durable_end && *end <= leader_end);
     }
 
-    /// The follower's lag, which is 0 if the follower has all entries as of the previous evaluation.
+    /// The follower's lag, which is 0 if the follower has all entries that existed at the previous evaluation.
     fn age(&self, now: Monotonic) -> Nanos {
         self.unreached.front().map_or(Nanos(0), |(at, _)| now - *at)
     }
@@ -107,7 +107,8 @@ impl Lag {
 mod tests {
     use super::*;
 
-    /// Whether a follower is in sync after each evaluation. Each input has the leader's log end and the follower's.
+    /// Whether a follower is in sync after each evaluation. Each input is a pair of log ends: the leader's and the
+    /// follower's.
     fn in_sync_after(evaluations: impl IntoIterator<Item = (u64, Option<u64>)>) -> Vec<bool> {
         let mut lags = FollowerLags::default();
         let mut results = Vec::new();

@@ -1,5 +1,5 @@
-//! Health checks for self-healing. They determine whether self-healing will replace an absent broker's replicas or an
-//! operator has to act.
+//! Health checks for self-healing. They determine whether self-healing will replace an absent broker's replicas, or
+//! whether an operator has to act.
 
 use corelog_protocol::message::{HealingState, HealingStatus};
 
@@ -12,7 +12,7 @@ pub fn apply(cx: &mut Evaluation<'_>) {
     let Some(healing) = cx.reports().find_map(|(_, report)| report.healing) else { return };
     let lost = healing.replicas_lost;
 
-    // Too few brokers and a missing quorum are reported by other checks.
+    // Other checks report a shortage of brokers or a missing quorum.
     let (summary, advice) = match healing.state {
         HealingState::TooManyAbsent => (
             "healing has stopped, because many brokers disappeared at once".into(),

@@ -42,8 +42,8 @@ impl Holds {
         self.now - since >= time
     }
 
-    /// Like [`Self::has_lasted`], for a value below a limit. The symptom clears only at 25% above the limit, so that it
-    /// does not flap.
+    /// Like [`Self::has_lasted`], where the symptom is that a value is below a limit. To prevent flapping, the symptom
+    /// clears only when the value is 25% above the limit.
     pub fn has_been_below(
         &mut self,
         symptom: Symptom,

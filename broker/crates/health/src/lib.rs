@@ -7,8 +7,8 @@
 //!                                      to and from all other brokers
 //! ```
 //! Every broker evaluates independently, once a second, so health needs neither a controller nor a quorum. Only the
-//! disk space quotas depend on the result. This crate is pure; `driver/src/process/monitor.rs` runs it off the shards'
-//! threads.
+//! disk space quotas depend on the result. This crate is pure; `driver/src/process/monitor.rs` runs it on a thread that
+//! is separate from the shards.
 //!
 //! The checks are in `cluster_rules` (brokers, quorums, replicas, clocks), `broker_rules` (disks, data, clients),
 //! `bucket_rules` and `share_rules` (accounts).

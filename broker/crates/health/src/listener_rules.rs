@@ -1,4 +1,5 @@
-//! Finds the brokers that lack a listener which other brokers have. Clients of that listener may not reach the partitions of such a broker.
+//! Finds brokers that lack a listener that other brokers have. Clients that use this listener may be unable to reach
+//! such a broker's partitions.
 
 use std::collections::BTreeSet;
 

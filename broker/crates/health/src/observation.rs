@@ -66,7 +66,8 @@ pub struct Totals {
 pub struct ClusterFacts {
     pub now: Now,
     pub me: BrokerId,
-    /// This broker's record, built from its configuration. The metadata may lack the record or its options.
+    /// This broker's record, built from its configuration. The record, or its options, may be missing from the
+    /// metadata.
     pub own_record: BrokerRecord,
     pub view: Arc<View>,
     pub membership: Membership,
@@ -78,22 +79,22 @@ pub struct ClusterFacts {
     pub healing: Option<HealingStatus>,
     /// The data directories' paths, indexed by number. Empty for a directory that the broker no longer has.
     pub directories: Vec<String>,
-    /// The desired replication factor of each lane, if there are enough brokers.
+    /// The replication factor that each lane should have, provided that there are enough brokers.
     pub replicas_wanted: u8,
     /// Other brokers with an established link.
     pub linked: Vec<BrokerId>,
-    /// Brokers whose host refuses connections. Any other silent broker may be running.
+    /// Brokers whose host refuses connections. A silent broker that is not in this list may still be running.
     pub down: Vec<BrokerId>,
-    /// A broker that rejects this one, and its reason.
+    /// A broker that rejects this broker, together with the reason that it gave.
     pub rejection: Option<(BrokerId, String)>,
     /// Other brokers that run with empty data directories and are not admitted yet.
     pub waiting_empty: Vec<(BrokerId, AdmissionWait)>,
-    /// Encoded reports since the previous observation, with the local time of their arrival.
+    /// The encoded reports that have arrived since the previous observation, each with its local arrival time.
     pub reports: Vec<(BrokerId, (Wall, Vec<u8>))>,
 }
 
 /// A replica whose lag is tracked. It is either a voting follower of a lane that this shard leads, or a replica on this
-/// shard, in which case the lag is how far its disk is behind its in-memory log.
+/// shard. For a replica on this shard, the lag is how far its disk is behind its in-memory log.
 #[derive(Clone, Copy, Debug)]
 pub struct Follower {
     pub lane: LaneId,
@@ -103,14 +104,14 @@ pub struct Follower {
     pub durable_end: Option<Lsn>,
 }
 
-/// Facts whose collection time is proportional to the number of partitions and groups, and that are therefore collected
-/// less often.
+/// Facts that are collected less often, because the time to collect them is proportional to the number of partitions
+/// and groups.
 #[derive(Debug, Default)]
 pub struct Inventory {
     pub directories: Vec<DirectorySpace>,
     /// The largest accounts.
     pub accounts: Vec<AccountUse>,
-    /// Live bytes of the partitions that have any, including the state partitions of queues.
+    /// The live bytes of each non-empty partition, including the queues' state partitions.
     pub partitions: Vec<(PartitionId, u64)>,
     /// Groups that this shard coordinates, the stuck ones first.
     pub groups: Vec<GroupSummary>,

@@ -14,7 +14,7 @@ use super::holds::Symptom;
 use super::report::Membership;
 use super::wording::listed;
 
-/// How long after a restart clients may take to find their shards, and the controller may take to begin its moves.
+/// The time allowed after a restart for clients to find their shards and for the controller to begin its moves.
 const SETTLING: Nanos = Nanos::from_secs(30);
 
 pub fn apply(cx: &mut Evaluation<'_>) {
@@ -23,8 +23,8 @@ pub fn apply(cx: &mut Evaluation<'_>) {
         return;
     }
 
-    // Pools need a newer cluster version. A broker with existing data refuses to start in this situation, so only one
-    // that joined with empty disks can get this problem.
+    // Pools need a newer cluster version. A broker with existing data refuses to start in this situation, so this
+    // problem can affect only a broker that joined with empty disks.
     let is_too_old = facts.view.state().settings().version < CLUSTER_VERSION_0_5;
     if is_too_old && !facts.own_record.options.pools.is_empty() {
         let summary = format!(
@@ -46,8 +46,8 @@ pub fn apply(cx: &mut Evaluation<'_>) {
     }
 }
 
-/// Reports the lanes that a broker runs outside their pool. Empty lanes do not count, so the problem for a removed pool
-/// clears when the pool's last topic is gone.
+/// Reports the lanes that a broker runs on shards outside the lane's pool. Empty lanes do not count, so the problem for
+/// a removed pool clears when the pool's last topic is gone.
 fn check_shards(cx: &mut Evaluation<'_>, broker: &BrokerRecord) {
     let state = cx.facts.view.state();
     let mut outside: BTreeMap<PoolName, Vec<LaneId>> = BTreeMap::new();

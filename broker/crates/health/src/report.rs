@@ -1,4 +1,5 @@
-//! The report that each broker sends to its peers once a second. Its size does not grow with topics or groups.
+//! The report that each broker sends to its peers once a second. Its size does not grow with the number of topics or
+//! groups.
 
 use std::collections::BTreeSet;
 
@@ -42,16 +43,16 @@ pub struct BrokerReport {
     /// Traffic per second, in total and for the busiest topics.
     pub rates: Traffic,
     pub topic_rates: Vec<(TopicId, Traffic)>,
-    /// Topics with queues whose first partition the sender leads.
+    /// The topics that have queues and whose first partition the sender leads.
     pub queue_topics: Vec<TopicId>,
     pub activity: Activity,
     /// The sender's I/O backend: `io_uring` or `threads`.
     pub io_backend: Box<str>,
-    /// The usage of each scarce resource, on the shard where it is scarcest.
+    /// The usage of each scarce resource, taken from the shard where that resource is scarcest.
     pub shortages: Vec<ResourceUse>,
     /// The sender's part of each disk space quota.
     pub led_bytes: LedBytes,
-    /// The followers of the sender's lanes that are far behind, or have not caught up since an absence.
+    /// In the lanes that the sender leads, the followers that are far behind or have not caught up since an absence.
     pub out_of_sync: Vec<(LaneId, BrokerId)>,
     /// The self-healing status. Only the controller leader reports it.
     pub healing: Option<HealingStatus>,
@@ -61,7 +62,7 @@ pub struct BrokerReport {
     pub bucket: Option<BucketReport>,
 }
 
-/// The replicas of the whole cluster that are not in sync.
+/// All replicas in the cluster that are out of sync.
 pub type OutOfSync = BTreeSet<(LaneId, BrokerId)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -81,12 +82,13 @@ pub enum Membership {
 pub struct Disk {
     pub path: Box<str>,
     pub used_bytes: u64,
-    /// The part of `used_bytes` with records that consumers can read.
+    /// The part of `used_bytes` that holds records that consumers can read.
     pub live_bytes: u64,
     /// Free space above the reserve.
     pub free_bytes: u64,
     pub reserve_bytes: u64,
-    /// An estimate at the current growth rate, or `None` if usage is not growing. Never 0, which encodes `None`.
+    /// The estimated time until the disk is full at the current growth rate, or `None` if usage is not growing. The
+    /// value is never 0, because 0 encodes `None`.
     pub seconds_until_full: Option<u64>,
 }
 
@@ -97,7 +99,7 @@ pub enum Fault {
         lane: LaneId,
         directory: u16,
     },
-    /// A replica is starting from empty data directories that replaced lost ones, and has not finished copying its
+    /// A replica is starting in empty data directories, which have replaced lost ones. It has not finished copying its
     /// entries yet.
     FirstCopy {
         lane: LaneId,
@@ -142,13 +144,13 @@ pub enum Fault {
     ProducersEvicted {
         lane: LaneId,
     },
-    /// A transaction with records or offsets in this partition is unfinished a minute after its timeout.
+    /// A transaction is still unfinished one minute after its timeout. It has records or offsets in this partition.
     TransactionOverdue {
         producer: ProducerId,
         topic: Box<str>,
         index: u32,
     },
-    /// A lane has evicted a producer of this account early.
+    /// A lane has evicted one of this account's producers early.
     ProducersOfAccountEvicted {
         lane: LaneId,
         account: Box<str>,
@@ -157,7 +159,7 @@ pub enum Fault {
     TransactionsCrowd {
         lane: LaneId,
         account: Box<str>,
-        /// The topic with most of the account's transactions. Empty if they have no records.
+        /// The topic that most of the account's transactions wrote to. Empty if the transactions have no records.
         topic: Box<str>,
         cause: CrowdingCause,
     },
@@ -169,7 +171,7 @@ pub enum Fault {
         name: Box<str>,
         partitions: u32,
     },
-    /// The owners of a partition keep getting removed from their group at one offset.
+    /// A partition's owners keep being removed from their group at the same offset.
     GroupStandstill {
         name: Box<str>,
         topic: Box<str>,
@@ -178,7 +180,7 @@ pub enum Fault {
         removals: u32,
         reason: Box<str>,
     },
-    /// Records were deleted before a group read them, most recently in this partition.
+    /// Records were deleted before a group had read them. The most recent loss was in this partition.
     GroupLostRecords {
         name: Box<str>,
         topic: Box<str>,
@@ -191,7 +193,7 @@ pub enum Fault {
         topic: Box<str>,
         index: u32,
     },
-    /// Like `QueueOutOfMemory`, but includes the number of newest jobs that the queue has not read.
+    /// Like `QueueOutOfMemory`, but also reports how many of the newest jobs the queue has not read.
     QueueHoldsBack {
         name: Box<str>,
         topic: Box<str>,
@@ -234,7 +236,7 @@ pub enum Fault {
         dropped: u64,
         unstored: u64,
     },
-    /// The logs keep all their files open, and have nearly as many as the open file limit allows them.
+    /// The logs keep all their files open, and the number of files is close to their share of the open file limit.
     OpenFilesScarce {
         files: u64,
         files_max: u64,

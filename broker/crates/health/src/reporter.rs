@@ -17,12 +17,12 @@ use super::observation::{ClusterFacts, Follower, Inventory, Observation, Totals}
 use super::report::{BrokerReport, Disk, Fault, TOPICS_MAX};
 use super::shares::{ResourceUse, Shortages};
 
-/// A short event stays in the report this long, so that a scrape every 15 s sees it.
+/// A short-lived event stays in the report this long, so that a scraper that runs every 15 s sees it.
 const RECENT: Nanos = Nanos::from_secs(16);
 
 #[derive(Debug, Default)]
 pub struct Reporter {
-    /// Traffic since startup, for the existing partitions that had any.
+    /// The traffic since startup of each existing partition. Partitions without traffic are omitted.
     pub partitions: BTreeMap<PartitionId, Traffic>,
     /// Traffic since startup, including that of deleted partitions.
     pub lanes: BTreeMap<LaneId, Traffic>,
@@ -36,7 +36,8 @@ pub struct Reporter {
     reserve_bytes: u64,
     disks: Vec<Disk>,
     partition_sizes: PartitionSizes,
-    /// The topics with queues whose first partition this broker leads. A report includes only the start of this list.
+    /// The topics that have queues and whose first partition this broker leads. A report includes only the start of
+    /// this list.
     pub queue_topics: Vec<TopicId>,
     /// The backlogs of groups and queues. The admin port's sampler supplies them, because computing them requires
     /// client requests.
@@ -44,7 +45,7 @@ pub struct Reporter {
     /// Time and totals of the previous report.
     previous: (Monotonic, Vec<Totals>),
     view_version: u64,
-    /// When each short event is dropped from the report.
+    /// When each short-lived event will be dropped from the report.
     recent: BTreeMap<Fault, Monotonic>,
     follower_lags: FollowerLags,
     lane_meter: LaneMeter,

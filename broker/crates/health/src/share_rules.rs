@@ -93,8 +93,8 @@ fn advice(shortage: &ResourceUse) -> String {
     format!("see `corelog clients{filter}`; {cure}, or raise `{setting}`")
 }
 
-/// Formats a name as an additional command argument. An operator will paste the command into a shell, and a client
-/// chose the name, so an unusual name is omitted.
+/// Formats a name as an additional command argument. An unusual name is omitted, because a client chose the name and an
+/// operator will paste the command into a shell.
 fn argument(name: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "@*.:=_-".contains(letter);
     if name.chars().all(is_plain) && !name.starts_with('-') {

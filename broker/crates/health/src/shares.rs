@@ -17,8 +17,8 @@ const END_PERCENT: u8 = 70;
 /// Requests and connections come in bursts, so they are judged over periods of this length.
 const PERIOD: Nanos = Nanos::from_secs(10);
 /// A shortage of borrowed memory also ends if the memory is being released and reused. That is the case if, within one
-/// period, the largest holder releases this many times the amount that it holds. The factor is above one because even a
-/// fetch that is only waiting is renewed periodically, which releases its memory.
+/// period, the largest holder releases this many times the amount that it holds. The factor is above one because even
+/// an idle, waiting fetch releases its memory each time that the fetch is renewed.
 const END_TURNOVER: u64 = 3;
 
 /// One of the ledgers of a shard.
@@ -49,7 +49,7 @@ pub struct ResourceUse {
     pub held: u64,
     pub capacity: u64,
     pub largest: Holder,
-    /// Requests that the shard has rejected due to overload since it started.
+    /// The number of requests that the shard has rejected due to overload since the shard started.
     pub refusals: u64,
 }
 
@@ -79,7 +79,7 @@ impl ResourceUse {
         Self { shard, resource, held, capacity, largest: Holder::largest_of(ledger), refusals }
     }
 
-    /// How close the resource is to rejecting its first request, from 0 to 100.
+    /// How close the resource is to the point at which requests are rejected, from 0 to 100.
     pub fn fill_percent(&self) -> u8 {
         // Treat the ledger as full at seven eighths, because the last eighth is reserved for small accounts.
         let of_ledger = percent(self.held, self.capacity - self.capacity / 8);
@@ -148,7 +148,7 @@ struct Period {
 }
 
 impl Shortages {
-    /// Returns the fullest shard for each resource that is in short supply.
+    /// For each resource that is in short supply, returns the shard on which it is fullest.
     pub fn update(&mut self, now: Monotonic, resources: &[ResourceUse]) -> Vec<ResourceUse> {
         let mut short: Vec<&ResourceUse> =
             resources.iter().filter(|used| self.is_short(now, used)).collect();
@@ -171,8 +171,8 @@ impl Shortages {
             self.periods.entry(key).or_insert_with(|| begin(used.resource == Resource::Stored));
 
         if now - period.began_at >= PERIOD {
-            // A bulk producer normally fills its share and gets throttled. That is not reported as a shortage as long
-            // as its memory keeps being released and reused.
+            // A bulk producer normally fills its share and is throttled. As long as its memory keeps being released and
+            // reused, this does not count as a shortage.
             let turnover = if period.is_short { END_TURNOVER } else { 1 };
             let is_flowing = used.resource == Resource::Borrowed
                 && used.refusals == period.at_start.refusals

@@ -29,8 +29,8 @@ pub fn duration(seconds: u64) -> String {
     }
 }
 
-/// Names the topics of a set of lanes. That needs a pass over all topics, so the text is cached until the metadata
-/// changes.
+/// Names the topics that a set of lanes stores. Finding them requires a pass over all topics, so the text is cached
+/// until the metadata changes.
 #[derive(Debug, Default)]
 pub struct AffectedTopics {
     version: u64,

@@ -1,8 +1,8 @@
-//! Authorization of an exchange's client, in Kafka's terms.
+//! Authorizes an exchange's client, and reports the results in Kafka's terms.
 //!
-//! `dispatch` checks every call that a translation makes. But a translation also looks up names in a metadata view,
-//! which could reveal whether a forbidden topic exists. So each lookup states the operation it is for and checks the
-//! ACL rules first (I20).
+//! `dispatch` checks every call that a translation makes. But a translation also looks up names in a metadata view, and
+//! a lookup could reveal whether a forbidden topic exists. Each lookup therefore names its operation and checks the ACL
+//! rules first (I20).
 
 use std::sync::Arc;
 
@@ -47,7 +47,7 @@ impl Broker {
         Rights::new(self.subject(), view.state())
     }
 
-    /// Finds a topic for an operation. A forbidden name gets the same error whether it exists or not.
+    /// Finds a topic for an operation. If access is forbidden, the error is the same whether or not the topic exists.
     pub fn topic_by_name<'v>(
         &self,
         view: &'v View,

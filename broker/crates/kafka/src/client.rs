@@ -1,7 +1,7 @@
 //! [`ClientFamily`]: the library that a connection's client is built on.
 //!
-//! The protocol often allows several correct responses, and libraries differ in which ones they handle. Each
-//! translation that checks the family documents the client behavior it works around.
+//! The protocol often allows several correct responses, and libraries differ in which ones they handle. Wherever a
+//! translation checks the family, a comment describes the client behavior that it works around.
 
 use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
@@ -51,8 +51,8 @@ impl ClientFamily {
     ///
     /// No client needs epochs, because a quorum confirms each response and a record that a consumer has seen is never
     /// truncated. Epochs even harm Java and librdkafka. Both clients ignore a leader whose epoch has decreased, which
-    /// can happen when a topic is recreated. If the epoch has increased instead, they move the consumer to the end of
-    /// the new topic.
+    /// can happen when a topic is recreated. If the recreated topic has a higher epoch instead, they move the consumer
+    /// to the end of the new topic.
     pub(crate) fn leader_epoch(self, view: &View, lane: LaneId) -> i32 {
         match self {
             Self::Unnamed | Self::Java | Self::Librdkafka => NO_LEADER_EPOCH,

@@ -1,8 +1,8 @@
 //! An exchange handles one Kafka request other than Produce, from decoding to the response.
 //!
 //! One Kafka request often needs several native requests, some of which depend on earlier results. The handler that
-//! makes these calls, known as its translation, is therefore an `async fn`, so that the compiler generates the state
-//! machine. There is no runtime and no waker:
+//! makes these calls is known as the request's translation. It is an `async fn`, so that the compiler generates the
+//! state machine. There is no runtime and no waker:
 //!
 //! ```text
 //! shard: Exchange::poll ─▶ translation ─ Broker::call ─▶ Exchange::take_call ─▶ dispatch
@@ -73,7 +73,7 @@ pub struct Surroundings<'a> {
 pub struct Exchange {
     translating: Translating,
     broker: Broker,
-    /// The stored entries returned by a fetch, or a topic list. The exchange owns their references.
+    /// A topic list, or the stored entries that a fetch returned. The exchange owns the references to these pieces.
     pieces: Vec<Piece>,
     fetched_bytes: usize,
 }
@@ -89,7 +89,7 @@ pub enum Progress {
     Disconnect(&'static str),
 }
 
-/// Expensive work that a translation waits for, until [`Exchange::resume`] is called.
+/// Expensive work that a translation is waiting for. The wait ends when [`Exchange::resume`] is called.
 #[derive(Debug)]
 pub enum Need {
     /// The translation needs a turn in which no other translation does expensive work.
@@ -208,8 +208,8 @@ impl Exchange {
         Ok(Self { translating, broker, pieces: Vec::new(), fetched_bytes: 0 })
     }
 
-    /// Attaches the connection's share session, creating it for the first request that needs one. Call this before the
-    /// first [`Self::poll`].
+    /// Attaches the connection's share session. The session is created when a request first needs it. Call this before
+    /// the first [`Self::poll`].
     pub fn attach(&mut self, share: &mut Option<ShareSession>) {
         if [ShareFetchRequest::KEY, ShareAcknowledgeRequest::KEY]
             .contains(&self.broker.header().key)
@@ -244,7 +244,7 @@ impl Exchange {
     /// Whether the client may hang after this response. If no request follows, the shard closes the connection, which
     /// wakes the client up.
     ///
-    /// This applies to AddOffsetsToTxn from librdkafka, whose next step is to send the offsets to the group
+    /// This applies when librdkafka sends AddOffsetsToTxn. The client's next step is to send the offsets to the group
     /// coordinator. After an outage, librdkafka may wait for a connection that it has already abandoned.
     pub fn may_leave_client_hanging(&self) -> bool {
         self.broker.header().key == AddOffsetsToTxnRequest::KEY
@@ -517,8 +517,8 @@ impl Broker {
         let take = || self.mailbox().results.remove(&call);
         let result = poll_fn(|_| take().map_or(Poll::Pending, Poll::Ready)).await;
 
-        // The reply is already in memory, so count it even if that exceeds the budget. The translation then waits until
-        // memory is available again.
+        // The reply is already in memory, so count its bytes even if they exceed the budget. In that case the
+        // translation waits until memory is available again.
         let bytes = result.as_ref().map_or(0, Reply::transit_bytes);
         if !self.try_reserve(bytes) {
             self.mailbox().held_bytes += bytes;
@@ -561,8 +561,8 @@ impl Broker {
         self.mailbox().share.get_or_insert_default().clone()
     }
 
-    /// Starts a watch whose result goes to the share session. The watch is dropped if the exchange finishes without
-    /// waiting again.
+    /// Starts a watch whose result goes to the share session. The watch is dropped if the exchange finishes before it
+    /// next has to wait.
     pub(crate) fn begin_watch(&self, watch: QueueWatch) {
         let number = ShareSession::watch_number(watch.partition);
         let request = Request::Queue(Box::new(QueueRequest::Watch(watch)));

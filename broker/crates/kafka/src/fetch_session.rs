@@ -1,9 +1,9 @@
 //! Fetch sessions (KIP-227), which remember a consumer's partitions and positions so that it does not have to resend
 //! them.
 //!
-//! A session belongs to its connection and contains only partitions that exist. Each partition is either due, so that
-//! the next request checks it, or watched, which costs nothing until the shard reports a change. See
-//! `translate/incremental_fetch.rs` for how a request is handled.
+//! A session belongs to its connection and contains only partitions that exist. Each partition is either due or
+//! watched. The next request checks every due partition, whereas a watched partition costs nothing until the shard
+//! reports a change. See `translate/incremental_fetch.rs` for how a request is handled.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
@@ -72,7 +72,7 @@ enum State {
     Due,
     Watched,
     /// The client has removed the partition from the session. The entry is kept because the Java consumer removes a
-    /// partition while it has unread records for it, and soon adds the partition again.
+    /// partition while it holds unread records from that partition, and soon adds the partition again.
     Forgotten,
 }
 
@@ -283,15 +283,15 @@ impl Session {
         self.due.len()
     }
 
-    /// Returns the first due partitions to read. Pass the results to [`Self::on_read`].
+    /// Returns the partitions at the front of the due queue. Read them, and pass the results to [`Self::on_read`].
     pub fn first_due(&mut self, count_max: usize) -> Vec<(PartitionId, Position)> {
         let position_of =
             |&partition| Some((partition, find(&mut self.entries, partition)?.position));
         self.due.iter().take(count_max).filter_map(position_of).collect()
     }
 
-    /// Processes the results for the first due partitions, in order. Returns, for each result, whether the client needs
-    /// it.
+    /// Processes the results for the partitions at the front of the due queue, in order. Returns, for each result,
+    /// whether the client needs it.
     ///
     /// A partition that returned records moves to the back of the queue, so that full responses do not starve the other
     /// partitions.

@@ -38,8 +38,8 @@ pub fn topic_id(cluster: ClusterId, uuid: Uuid) -> Option<TopicId> {
     (topic_uuid(cluster, id) == uuid).then_some(id)
 }
 
-/// Finds a topic that is visible to Kafka clients. A forbidden name gets the same error whether or not the topic
-/// exists.
+/// Finds a topic that is visible to Kafka clients. If the client may not access the name, the error is the same whether
+/// or not the topic exists.
 pub fn topic_by_name<'v>(
     view: &'v View,
     name: &str,

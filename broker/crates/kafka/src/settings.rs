@@ -8,7 +8,7 @@ use corelog_protocol::ids::{BrokerId, ClusterId, ShardId};
 pub struct Settings {
     /// Whether Metadata creates a missing topic if the request allows it.
     pub auto_create_topics: bool,
-    /// Partition count for a topic created without one. At least 1.
+    /// Partition count for a topic that is created without an explicit count. At least 1.
     pub default_partitions: u32,
     /// Whether a compressed batch is decompressed and validated before it is appended.
     pub check_compressed: bool,
@@ -32,7 +32,7 @@ pub struct Identity {
     pub listener: ListenerName,
     /// Whether the broker has a cluster key, in which case its clients log in.
     pub has_logins: bool,
-    /// Retention for a topic created without one. `None` means unlimited.
+    /// Retention for a topic that is created without a retention setting. `None` means unlimited.
     pub default_retention_ms: Option<u64>,
     /// The `max.message.bytes` for topics that do not set it. `None` means the built-in default.
     pub default_message_bytes_max: Option<u32>,

@@ -29,8 +29,8 @@ use crate::codec::Uuid;
 pub(crate) const OPEN: i32 = 0;
 pub(crate) const CLOSE: i32 = -1;
 
-/// A watch's call number has the partition in the high half and this value in the low half, which no other call or
-/// batch uses.
+/// A watch's call number has the partition in the high half and this value in the low half. No other call or batch uses
+/// this value.
 const WATCH_MARK: u32 = u32::MAX;
 const ALL_FETCHES: Range<u64> = 0..u64::MAX;
 /// Estimated heap bytes of a session without its partitions, and of one entry in its maps.
@@ -60,7 +60,7 @@ pub(crate) struct Session {
     watched: BTreeSet<PartitionId>,
     /// Whether a watch has completed since the last [`Self::take_wake`].
     is_woken: bool,
-    /// The partition that went first in the last fetch.
+    /// The partition that the previous fetch started with.
     first_fetched: PartitionId,
     fetch_count: u64,
     isolated: Option<IsolatedRecord>,
@@ -82,8 +82,8 @@ struct UsedPartition {
     /// Numbers of the fetches whose records the client will never acknowledge. Kept until they have been reported to
     /// the leader.
     lost: Range<u64>,
-    /// The last epoch in which another broker may have led the partition, as seen at the previous fetch request. If
-    /// this epoch changes, the leadership has moved away and back since that request.
+    /// The last epoch in which another broker may have led the partition. The value was recorded at the previous fetch
+    /// request. If the current value differs, leadership has moved away and back since that request.
     led_elsewhere: Option<Epoch>,
 }
 
@@ -263,8 +263,9 @@ impl Session {
         used.is_empty = false;
 
         // Kafka clients do not retry acknowledgements that fail during an election. Report all earlier fetches as lost,
-        // so that their records are released. This is not needed for a rejected fetch without acknowledgements, because
-        // the same broker may lead the next epoch, and `use_partitions` notices if another broker leads instead.
+        // so that their records are released. This is not needed if the rejected fetch carried no acknowledgements: the
+        // same broker may lead the next epoch, and if another broker leads instead, `use_partitions` detects the
+        // change.
         let may_be_election = matches!(refusal.code, ErrorCode::NotLeader | ErrorCode::Recovering)
             || !refusal.code.is_definite();
         if may_be_election && !fetch.acks.is_empty() {

@@ -132,7 +132,7 @@ impl Issued {
     }
 }
 
-/// The name that a dialing broker verifies. Only this `broker`'s certificate has it.
+/// The name that a broker verifies when it dials `broker`. Only the certificate of `broker` contains this name.
 pub(crate) fn link_name(broker: BrokerId, server_name: &str) -> String {
     format!("broker-{}.{server_name}", broker.0)
 }
@@ -155,8 +155,8 @@ pub(crate) fn holder_named(name: &str) -> Option<KeyHolder> {
     }
 }
 
-/// Returns the parameters of a CA's certificate. The CA's name is derived from its key, so that the name stays the same
-/// when the key is loaded again and changes with a rotation.
+/// Returns the parameters of a CA's certificate. The CA's name is derived from its key, so reloading the key keeps the
+/// name, whereas a rotation changes it.
 fn authority_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     let id: Vec<u8> = params.key_identifier(key).into_iter().take(8).collect();

@@ -3,7 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Why a key or a certificate cannot be used. Each message includes the fix, and never any part of a secret.
+/// Why a key or a certificate cannot be used. Each message says how to fix the problem. No message contains any part of
+/// a secret.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     #[error("Cannot {action} {path} ({error}): check the path, its owner and its permissions.")]

@@ -31,7 +31,7 @@ pub(crate) fn read(path: &Path) -> Result<SecretSlice<u8>, KeyError> {
 /// # Errors
 /// If the file cannot be written in its directory.
 pub fn replace_file(path: &Path, content: &[u8]) -> Result<(), KeyError> {
-    // Keep a symbolic link, and replace its target.
+    // If the path is a symbolic link, keep the link and replace its target.
     let target = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let temporary = target.with_added_extension(hex(&random_bytes::<4>()));
     let write = || -> io::Result<()> {

@@ -18,9 +18,10 @@ use crate::tls::PROVIDER;
 use crate::watched::{Content, Watched};
 use crate::{KeyError, KeySet, TokenError, VerifiedToken, files};
 
-/// Interval between fetches, which ensures that a key withdrawn by the provider is dropped.
+/// Interval between periodic fetches. These fetches ensure that the broker drops a key after the provider has withdrawn
+/// it.
 const FETCH_INTERVAL: Duration = Duration::from_secs(300);
-/// Minimum interval before a fetch triggered by a token with an unknown key.
+/// Minimum interval between two fetches that are triggered by tokens with unknown keys.
 const ASKED_FETCH_INTERVAL: Duration = Duration::from_secs(60);
 /// Backoff after a failed fetch.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -52,11 +52,11 @@ pub struct OwnCertificate {
 #[derive(Clone, Debug)]
 pub struct ClientAuthority {
     pub certificates: PathBuf,
-    /// If this file is set, it must contain a revocation list for every CA in a client's chain.
+    /// If this path is set, the file must contain a revocation list for every CA in a client's chain.
     pub revocation_lists: Option<PathBuf>,
 }
 
-/// Counters that increase whenever an open connection may no longer be trusted. See [`Keyring::still_trusts`].
+/// Counters that increase whenever an open connection might have become untrusted. See [`Keyring::still_trusts`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TrustVersions {
     /// Counts changes to the client CAs and their revocation lists.
@@ -70,7 +70,8 @@ pub struct Keyring {
     settings: KeyringSettings,
     files: Mutex<Files>,
     current: RwLock<Arc<Current>>,
-    /// The problems found in `files` by the last reload, kept separately so that readers never wait for a reload.
+    /// The problems that the last reload found in `files`. They are stored separately so that readers never wait for a
+    /// reload.
     problems: Mutex<Vec<String>>,
     tokens: Option<KeySource>,
 }
@@ -80,7 +81,8 @@ struct Files {
     key: Watched<Arc<ClusterKey>>,
     own: Option<Watched<Arc<CertifiedKey>>>,
     clients: Option<Watched<ClientTrust>>,
-    /// The trust status of the CAs in `clients` at the last reload. It can change just through the passage of time.
+    /// The trust status of the CAs in `clients` at the last reload. The status depends on the time, so it can change
+    /// even if the files do not.
     distrust: Vec<Option<Distrust>>,
     key_version: u64,
     trust_versions: TrustVersions,
@@ -193,7 +195,7 @@ impl Keyring {
         (Arc::clone(&current.configs.link), name.expect("checked when the key is parsed"))
     }
 
-    /// Returns the peer identity established by an accepted connection's completed handshake.
+    /// Returns the identity of an accepted connection's peer, as established by the completed handshake.
     ///
     /// # Errors
     /// If the peer's certificate is malformed. The connection must then be closed.
@@ -225,8 +227,8 @@ impl Keyring {
         self.current().trust_versions
     }
 
-    /// Whether the certificate of an accepted connection would still be accepted. Returns true if the peer presented no
-    /// certificate.
+    /// Whether the peer's certificate on an incoming connection would still be accepted. Returns true if the peer
+    /// presented no certificate.
     pub fn still_trusts(&self, connection: &ServerConnection) -> bool {
         let Some((leaf, chain)) = connection.peer_certificates().and_then(<[_]>::split_first)
         else {
@@ -280,7 +282,7 @@ impl Keyring {
         self.current().key.issue(holder)
     }
 
-    /// For each setting with certificates that the broker cannot renew, returns the earliest expiry.
+    /// Returns the earliest expiry for each setting whose certificates the broker cannot renew itself.
     pub fn expiries(&self) -> Vec<Expiry> {
         self.current().expiries.clone()
     }

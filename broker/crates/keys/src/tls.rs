@@ -29,7 +29,7 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion
 
 use crate::{ClusterKey, KeyError};
 
-/// The application protocol of a holder of the cluster key, on the native port.
+/// The application protocol that holders of the cluster key use on the native port.
 pub const ALPN_KEY: &[u8] = b"corelog-key";
 
 /// The application protocol of a client on the native port. A client may also offer none.

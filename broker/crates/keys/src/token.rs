@@ -10,8 +10,7 @@ use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve, Jwk, KeyAlgorithm, P
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use serde::Deserialize;
 
-/// Maximum number of keys tried for one token. There can be several candidate keys only if the token or a key has no
-/// id.
+/// Maximum number of keys tried for one token. There is only one candidate key, unless the token or a key has no id.
 const CANDIDATES_MAX: usize = 4;
 
 /// How far the issuer's clock may be ahead, in seconds. This does not extend a token's lifetime.

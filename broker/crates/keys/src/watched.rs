@@ -22,7 +22,7 @@ impl Content {
     }
 }
 
-/// The last valid value of a setting's files.
+/// The last valid value that was parsed from a setting's files.
 pub(crate) struct Watched<T> {
     setting: &'static str,
     paths: Vec<PathBuf>,

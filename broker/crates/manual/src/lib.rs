@@ -67,16 +67,16 @@ fn completion(program: &Command, shell: Shell) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut without_hidden_commands(program), name, &mut script);
     let script = String::from_utf8_lossy(&script);
-    // The bash script from clap_complete 4.6 encodes a hyphen in the program's name in two different ways, so it
-    // recognizes no subcommands. This replacement makes both encodings the same.
+    // The bash script from clap_complete 4.6 encodes a hyphen in the program's name in two different ways, so the
+    // script fails to recognize subcommands. This replacement makes both encodings the same.
     match shell {
         Shell::Bash => script.replace(&name.replace('-', "__subcmd__"), &name.replace('-', "__")),
         _ => script.into_owned(),
     }
 }
 
-/// Rebuilds the program's command without its hidden subcommands. This is needed because clap_complete would offer
-/// them, and clap has no way to remove a subcommand. Only the top level has hidden subcommands.
+/// Rebuilds the program's command without its hidden subcommands. This is needed because clap_complete would otherwise
+/// offer them, and clap has no way to remove a subcommand. Only the top level has hidden subcommands.
 fn without_hidden_commands(program: &Command) -> Command {
     Command::new("program")
         .version(env!("CARGO_PKG_VERSION"))

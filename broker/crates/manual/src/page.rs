@@ -88,8 +88,8 @@ impl Page {
     }
 }
 
-/// Adds a paragraph from the end of a help text. A first line such as "Exit codes:" becomes the heading. Each line below it
-/// has a term, two spaces and the term's meaning.
+/// Adds a section, built from a paragraph at the end of a help text. A first line such as "Exit codes:" becomes the
+/// heading. Each following line consists of a term, two spaces and the term's meaning.
 fn add_section(roff: &mut Roff, paragraph: &str) {
     let Some((heading, table)) = paragraph.split_once(":\n") else {
         roff.control("SH", ["NOTES"]).text([roman(paragraph)]);
@@ -119,8 +119,8 @@ fn set_positional_apart(argument: Arg) -> Arg {
     if argument.is_positional() { argument.help_heading("Arguments") } else { argument }
 }
 
-/// Ends a text with a period. A text with several paragraphs is left unchanged, because clap has dropped nothing from
-/// it, and it may end with an example.
+/// Adds a final period to a text. A text with several paragraphs is left unchanged, because clap keeps its period, and
+/// because it may end with an example.
 pub fn sentence(text: &str) -> String {
     if text.ends_with('.') || text.contains('\n') { text.to_owned() } else { format!("{text}.") }
 }

@@ -89,7 +89,8 @@ pub fn table<const N: usize>(
     text + "\n"
 }
 
-/// Escapes the characters that Markdown would interpret as a tag, emphasis or an escape, except between backticks.
+/// Escapes the characters that Markdown would interpret as a tag, emphasis or an escape. Text between backticks is left
+/// alone.
 pub fn prose(text: &str) -> String {
     let mut escaped = String::new();
     let mut is_code = false;

@@ -11,7 +11,7 @@ const FIRST_FOLDER: &str = "probes";
 /// Permissions for the bucket's folders. Access is restricted because the objects contain records and password
 /// verifiers.
 const FOLDER_MODE: u32 = 0o700;
-/// A temporary file of this age cannot belong to an upload that is still running, even if the hosts' clocks differ.
+/// A temporary file this old cannot belong to a running upload, even if the hosts' clocks differ.
 const ABANDONED_AFTER: Duration = Duration::from_secs(24 * 3_600);
 
 /// Rejects an empty or missing directory, because the bucket's file system may not be mounted there. Objects written to
@@ -26,7 +26,7 @@ pub fn check_mounted(root: &Path) -> io::Result<()> {
     }
 }
 
-/// Durably creates the outermost folder of a new object, accessible only to this user.
+/// Durably creates the outermost folder of a new object. The folder is accessible only to this user.
 pub fn prepare_write(root: &Path, name: &str) -> io::Result<()> {
     let Some((outermost, _)) = name.split_once('/') else { return check_mounted(root) };
     let folder = root.join(outermost);
@@ -42,9 +42,9 @@ pub fn prepare_write(root: &Path, name: &str) -> io::Result<()> {
     folder.ancestors().take(missing_count + 1).try_for_each(|path| File::open(path)?.sync_all())
 }
 
-/// Makes the deletions in a folder durable. Also removes unfinished files that killed brokers left behind, such as
-/// `name#1`. Listings do not show those files, so nothing else would delete them, and erased records would survive in
-/// them forever.
+/// Makes the deletions in a folder durable. Also removes unfinished files, such as `name#1`, which a broker leaves
+/// behind when it is killed. Listings do not show those files, so nothing else would delete them, and erased records
+/// would survive in them forever.
 pub fn finish_deletions(folder: &Path) -> io::Result<()> {
     if !folder.exists() {
         return Ok(());

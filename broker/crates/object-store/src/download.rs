@@ -8,12 +8,12 @@ use reqwest::redirect::Policy;
 use reqwest::{Client, NoProxy, Proxy, StatusCode};
 use rustls::ClientConfig;
 
-/// The first of these variables with a valid address names the proxy.
+/// The proxy is taken from the first of these variables that holds a valid address.
 const PROXY_VARIABLES: [&str; 6] =
     ["ALL_PROXY", "all_proxy", "HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
 
 /// Blocks until the body at `url` has arrived. Does not follow redirects, and trusts only the CAs in `tls`. An error
-/// gives only the cause, so the caller must add the address and the next step.
+/// gives only the cause, so the caller must add the address and advice on what to do next.
 pub fn download(
     url: &str,
     tls: ClientConfig,

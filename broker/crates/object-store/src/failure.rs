@@ -1,6 +1,6 @@
 //! Converts `object_store` errors into bucket request errors.
 //!
-//! The original messages must not reach a log, because S3 responds to a bad signature with the access key and all
+//! The original messages must not reach a log, because S3's response to a bad signature contains the access key and all
 //! signed headers, including the session token. A cause therefore contains only a response's status and code, or the
 //! innermost error.
 
@@ -52,7 +52,7 @@ pub fn too_short(name: &str) -> BucketError {
     BucketError::new(BucketErrorKind::Damaged, name, "it is too short")
 }
 
-/// Extracts the error code from a response, such as `AccessDenied`.
+/// Extracts the error code, such as `AccessDenied`, from a response.
 fn code_in(body: &str) -> Option<&str> {
     let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
     let is_word =
@@ -60,7 +60,8 @@ fn code_in(body: &str) -> Option<&str> {
     is_word.then_some(code)
 }
 
-/// Reduces a message to one bounded line without URLs, because a URL may contain a proxy password or a signature.
+/// Reduces a message to one line of bounded length. Removes URLs, because a URL may contain a proxy password or a
+/// signature.
 fn without_urls(text: &str) -> String {
     let words = text.split_whitespace().map(|word| if word.contains("://") { "URL" } else { word });
     let line = words.collect::<Vec<_>>().join(" ");
@@ -77,7 +78,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the error that a read gets from a server that sends this response.
+    /// Returns the error that a read produces when the server sends this response.
     fn error_after(status: &'static str, body: &'static str) -> BucketError {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());

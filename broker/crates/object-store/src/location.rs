@@ -22,7 +22,7 @@ pub(crate) enum Service {
     Directory(PathBuf),
 }
 
-/// Why a bucket URL was rejected. No error message repeats the URL, because it may contain a secret.
+/// Why a bucket URL was rejected. The error messages omit the URL, because a URL may contain a secret.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LocationError {
     #[error(
@@ -44,8 +44,8 @@ impl Location {
     /// # Errors
     /// If the text is not a bucket URL, or contains anything besides the location.
     pub fn parse(text: &str) -> Result<Self, LocationError> {
-        // Check the raw text before parsing it. The URL parser would read `file:archive` as `/archive`, and would
-        // mistake a secret that contains a slash for a path.
+        // Check the raw text before parsing it. The URL parser would read `file:archive` as `/archive`, and if a secret
+        // contained a slash, the parser would mistake it for a path.
         let is_directory = text.starts_with("file:///");
         if text.contains(['?', '#']) || !is_directory && text.contains('@') {
             return Err(LocationError::HasSettings);
@@ -92,7 +92,7 @@ impl Location {
     }
 }
 
-/// The canonical path of a directory, whose last components need not exist yet.
+/// The canonical path of a directory. The path's last components need not exist yet.
 fn resolve(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let through = |ancestor: &Path| {

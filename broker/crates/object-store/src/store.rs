@@ -119,7 +119,7 @@ impl Store {
     }
 
     /// Finds the real cause of a failed read from a directory bucket. A directory returns no status codes, so extra
-    /// checks are needed to detect that it is unmounted, or that the range extends past the end of the file.
+    /// checks are needed to detect an unmounted directory, or a range that extends past the end of the file.
     async fn explain_failed_read(
         &self,
         key: &Key,

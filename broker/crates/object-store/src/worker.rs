@@ -28,8 +28,8 @@ const THREAD_NAME: &str = "corelog-object-store";
 pub struct Worker {
     data_directories: Arc<[PathBuf]>,
     on_start: Arc<dyn Fn() + Send + Sync>,
-    /// The channel to the worker's thread, or `None` until the thread starts. The channel is unbounded, because callers
-    /// limit the number and size of their requests.
+    /// The channel to the worker's thread, or `None` until the thread starts. The channel can be unbounded, because
+    /// callers already limit the number and size of their requests.
     queue: Mutex<Option<UnboundedSender<Submitted>>>,
 }
 

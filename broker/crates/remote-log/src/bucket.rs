@@ -1,8 +1,8 @@
-//! [`Bucket`] turns async calls into requests for the driver, and their results into return values.
+//! [`Bucket`] turns async calls into requests for the driver, and turns the requests' results into return values.
 //!
-//! Reads of the same object that are waiting at the same time and are close together are merged into one request. Only
-//! a few requests are in flight, so the more reads there are, the more reads get merged. A consumer of all partitions
-//! in a lane therefore causes few requests, without any planning by the caller.
+//! Waiting reads are merged into one request if they cover nearby ranges of the same object. Only a few requests may be
+//! in flight at once, so the more reads there are, the more reads get merged. A consumer of all partitions in a lane
+//! therefore causes few requests, without any planning by the caller.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -35,7 +35,7 @@ const IN_FLIGHT_MAX: usize = 32;
 #[derive(Clone, Debug)]
 pub struct Bucket {
     url: Arc<str>,
-    /// The nonces of the objects whose loss an operator has accepted.
+    /// The nonces of the objects that an operator has accepted as lost.
     lost: Arc<[u64]>,
     calls: Rc<RefCell<Calls>>,
     uploads: Rc<Semaphore>,
@@ -96,8 +96,7 @@ enum Awaited {
 }
 
 impl Bucket {
-    /// Creates a bucket handle without a URL. `read_bytes_max` limits the memory for the records that are read for
-    /// consumers.
+    /// Creates a bucket handle without a URL. `read_bytes_max` limits the memory that consumers' reads may use.
     pub fn new(read_bytes_max: usize) -> Self {
         Self {
             url: "".into(),
@@ -131,7 +130,7 @@ impl Bucket {
         object.bytes == GIVEN_UP_BYTES || self.lost.contains(&object.id.nonce)
     }
 
-    /// Whether this failure to read an object is a loss that an operator has accepted.
+    /// Whether this read failure is due to a loss that an operator has accepted.
     pub fn is_accepted(&self, object: ObjectRef, error: &BucketError) -> bool {
         error.kind != BucketErrorKind::Unavailable && self.is_given_up(object)
     }
@@ -179,7 +178,8 @@ impl Bucket {
         self.read_bytes() + bytes <= self.ahead_bytes_max() && !self.read_memory.is_awaited()
     }
 
-    /// Whether jobs that are waiting to upload or for memory need to be polled again.
+    /// Whether waiting jobs need to be polled again. These are the jobs that wait for memory or for their turn to
+    /// upload.
     #[inline]
     pub fn has_wake(&self) -> bool {
         self.uploads.has_change() || self.read_memory.has_change()
@@ -210,8 +210,8 @@ impl Bucket {
     /// Creates an object. Returns false if another writer has already created one with this name.
     ///
     /// The store's error cannot be relied on: stores report lost responses and conflicts in many different ways, and a
-    /// retry may conflict with its own first attempt. So after any error, this reads the object back and compares its
-    /// content.
+    /// retry may conflict with the first attempt. So after any error, this method reads the object back and compares
+    /// its content.
     pub(crate) async fn create_or_compare(
         &self,
         name: &str,
@@ -257,7 +257,8 @@ impl Bucket {
         !calls.queued.is_empty() || !calls.turns.is_empty() && calls.has_room()
     }
 
-    /// Returns the requests for the calls made since this was last called, except for reads that have to wait.
+    /// Returns the requests that have accumulated since the last call to this method, except for reads that have to
+    /// wait.
     pub fn take_requests(&self) -> Vec<PendingRequest> {
         let calls = &mut *self.calls.borrow_mut();
         let mut requests = Vec::new();

@@ -3,8 +3,9 @@
 //! ```text
 //! │ table: the packs, and a part for each partition │ page of the first partition │ page of the second │ … │
 //! ```
-//! A table also has parts for the partitions whose batches are all in earlier catalogs. Parts hold cumulative ("so
-//! far") values that grow from catalog to catalog, so a reader can find the right catalog by binary search.
+//! A table has a part for a partition even if all of that partition's batches are in earlier catalogs. Parts hold
+//! cumulative ("so far") values that grow from catalog to catalog, so a reader can find the right catalog by binary
+//! search.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -53,7 +54,7 @@ pub struct Part {
     pub partition: PartitionId,
     /// The offset after the partition's last batch, in this catalog or an earlier one.
     pub next: Offset,
-    /// The size of the partition's batches in this catalog. If 0, the partition has no page.
+    /// The size of the partition's batches in this catalog. If the size is 0, the partition has no page.
     pub bytes: u64,
     /// Like `bytes`, but including all earlier catalogs, even deleted ones.
     pub bytes_so_far: u64,
@@ -69,8 +70,8 @@ pub struct Part {
 pub struct Page {
     /// The partition's extents, in offset order. Any offsets between two extents were compacted away or are lost.
     pub extents: Vec<Extent>,
-    /// The aborted transactions that may have batches in these extents. Includes only those whose abort marker has been
-    /// uploaded.
+    /// The aborted transactions that may have batches in these extents. A transaction is included only if its abort
+    /// marker has been uploaded.
     pub aborted: Vec<AbortedRange>,
 }
 
@@ -191,7 +192,8 @@ fn page_nonce(id: ObjectId, partition: PartitionId) -> u64 {
 }
 
 impl Catalog {
-    /// Creates the empty catalog that follows a catalog with these parts. Partitions without live records are left out.
+    /// Creates an empty catalog as the successor of a catalog with these parts. Partitions without live records are
+    /// left out.
     pub(crate) fn after(parts: impl Iterator<Item = Part>, starts: &LogStarts) -> Self {
         let live = parts.filter(|part| !starts.is_dead(part.partition, part.next));
         let parts = live.map(|part| (part.partition, (part.emptied(), Page::default()))).collect();
@@ -243,7 +245,7 @@ impl Catalog {
         self.parts.values().map(|(part, _)| *part)
     }
 
-    /// The offset below which a partition's batches are in earlier catalogs.
+    /// All of a partition's batches below the returned offset are in earlier catalogs.
     pub(crate) fn start_of(&self, partition: PartitionId) -> Offset {
         let Some((part, page)) = self.parts.get(&partition) else { return Offset(0) };
         page.extents.first().map_or(part.next, |extent| extent.first)
@@ -253,7 +255,7 @@ impl Catalog {
         self.parts.get(&partition).map_or(&[], |(_, page)| &page.aborted)
     }
 
-    /// The extents of each pack, in the order of their positions.
+    /// Each pack's extents, sorted by position.
     pub fn extents_by_pack(&self) -> Vec<Vec<(PartitionId, Extent)>> {
         let mut by_pack = vec![Vec::new(); self.packs.len()];
         for (partition, (_, page)) in &self.parts {
@@ -269,8 +271,7 @@ impl Catalog {
         extents >= EXTENTS_MAX || self.packs.len() >= PACKS_MAX
     }
 
-    /// Adds a pack. The pack's batches must come after the batches that this catalog already has for the same
-    /// partitions.
+    /// Adds a pack. For each partition, the pack's batches must come after those that are already in this catalog.
     pub(crate) fn add(&mut self, stored: StoredPack) {
         assert!(self.packs.len() < PACKS_MAX);
         let pack = self.packs.len() as u16;
@@ -290,8 +291,8 @@ impl Catalog {
         }
     }
 
-    /// Adds those of the partition's aborted ranges that overlap its batches in this catalog. Returns whether any range
-    /// was new.
+    /// Adds the partition's aborted ranges, but only those that overlap the partition's batches in this catalog.
+    /// Returns whether any range was new.
     pub(crate) fn add_aborted(&mut self, partition: PartitionId, ranges: &[AbortedRange]) -> bool {
         let Some((_, page)) = self.parts.get_mut(&partition) else { return false };
         let known_count = page.aborted.len();
@@ -304,7 +305,7 @@ impl Catalog {
         page.aborted.len() > known_count
     }
 
-    /// Returns the catalog's reference and its content, as the object with this id.
+    /// Encodes the catalog as the object with this id. Returns the catalog's reference and its content.
     pub(crate) fn encode(&self, id: ObjectId) -> (CatalogRef, Vec<Bytes>) {
         let mut table = Table { packs: self.packs.clone(), parts: Vec::new() };
         let mut pages = Vec::new();

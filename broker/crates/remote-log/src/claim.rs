@@ -1,7 +1,7 @@
 //! Claims: `claims/<generation>`. Only the cluster that owns the newest claim may write to the bucket and delete from
 //! it.
 //!
-//! A claim is created only if its name is free, so each generation has one owner. No intact claim is ever deleted. An
+//! A claim is created only if its name is free, so each generation has one owner. An intact claim is never deleted. An
 //! object store may still lose a claim, so restore points serve as additional evidence of who the owner is.
 //! `broker/testing/model/BUCKET.md` has the model.
 
@@ -30,7 +30,7 @@ pub struct Claim {
     pub attempt: u64,
 }
 
-/// The result of an owner checking its claim.
+/// The result when an owner checks its claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
     Owner,
@@ -81,7 +81,7 @@ impl Claim {
     /// Stores the claim again after a check has returned [`Standing::Unclaimed`]. Returns whether the claim was stored.
     ///
     /// Two conditions must hold: the bucket has this cluster's newest restore point, identified by `number` and `time`,
-    /// and it has no object from a later generation.
+    /// and the bucket has no object from a later generation.
     ///
     /// # Errors
     /// If a bucket request fails.
@@ -99,7 +99,7 @@ impl Claim {
             return Ok(false);
         }
 
-        // A damaged claim is deleted first. No other cluster can take its name in the meantime, because that cluster
+        // A damaged claim is deleted first. Another cluster cannot take the claim's name in the meantime, because it
         // would see our restore point and claim the next generation instead.
         let stored = confirmed(async || read(bucket, self.generation).await).await?;
         if stored.is_err_and(|error| error.kind == BucketErrorKind::Damaged) {
@@ -108,7 +108,7 @@ impl Claim {
         self.create(bucket).await
     }
 
-    /// Stores the claim. Returns false if another cluster has claimed its generation.
+    /// Stores the claim. Returns false if another cluster has claimed the same generation.
     ///
     /// # Errors
     /// If a bucket request fails. The claim may have been created anyway.

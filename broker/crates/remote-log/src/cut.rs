@@ -13,8 +13,8 @@
 //! transactions, a restore is therefore no different from a power loss in which some messages were lost. Safety comes
 //! only from the check in `Store`. Holding back appends only makes the check pass more often.
 //!
-//! A leader must do all steps without losing leadership in between. The fact that it can commit the root proves that no
-//! other leader changed a journal in the meantime. Any message may be lost or duplicated.
+//! A leader must do all steps without losing leadership in between. If it can commit the root, that proves that no
+//! other leader has changed a journal in the meantime. Any message may be lost or duplicated.
 //! `broker/testing/model/RESTORE.md` has the model.
 //!
 //! From cluster version 4 on, the controller also uses these messages to ask the lanes for their current roots.
@@ -57,7 +57,7 @@ pub enum CutMessage {
     /// The attempt has failed in this lane.
     Void,
     /// Asks the lane for its current root. This request is not part of a cut, so the attempt number serves only to
-    /// match it with its reply.
+    /// match the reply to the request.
     AskRoot,
     Root(RootReport),
 }

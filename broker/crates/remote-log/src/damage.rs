@@ -12,8 +12,8 @@ use crate::{Bucket, LaneFolder, ObjectId, ObjectKind, ObjectRef, names};
 
 const READS_MAX: usize = 3;
 
-/// The sizes of the objects in a folder. A listing may be stale, so an object that is absent from it is only suspected
-/// to be missing, and has to be read to be sure.
+/// The sizes of the objects in a folder. A listing may be stale, so an unlisted object may still exist. Only a read can
+/// confirm that it is missing.
 pub(crate) struct Listing(BTreeMap<(ObjectId, ObjectKind), u64>);
 
 /// A batch whose checksums are valid.
@@ -91,9 +91,9 @@ pub(crate) async fn read_remains(
 /// Iterates over the intact batches in these bytes of a pack. The bytes must begin with an entry.
 ///
 /// Only an entry's header says where the next entry begins. A single flipped bit in a header is corrected, but worse
-/// damage ends the iteration. Searching for the next valid header would be unsafe, because a client could have hidden
-/// forged entries, for any partition, in its record values (I34). The only other way to locate entries in a pack is
-/// through a catalog's extents.
+/// damage ends the iteration. Searching for the next valid header would be unsafe, because a client could have embedded
+/// forged entries in its record values, and those entries could name any partition (I34). The only other way to locate
+/// entries in a pack is through a catalog's extents.
 pub fn intact_entries(pack: &[u8]) -> impl Iterator<Item = IntactEntry<'_>> {
     let decode = |bytes: &[u8]| EntryHeader::decode(bytes).ok();
     let mut next = 0;
@@ -103,8 +103,8 @@ pub fn intact_entries(pack: &[u8]) -> impl Iterator<Item = IntactEntry<'_>> {
             let rest = pack.get(next..)?;
             let stored: [u8; ENTRY_HEADER_BYTES] = *rest.first_chunk()?;
             let Some(header) = decode(&stored) else {
-                // The header is damaged, so the entry is skipped: a reader could not verify it. If only one bit is
-                // wrong, the corrected header still says where the next entry begins.
+                // The header is damaged, so a reader could not verify the entry. Skip it. If only one bit is wrong, the
+                // corrected header still says where the next entry begins.
                 next += bit_flip::correct(stored, decode)?.entry_bytes();
                 continue;
             };

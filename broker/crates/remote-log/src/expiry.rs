@@ -1,5 +1,4 @@
-//! Retention for records that exist only in the bucket. Finds the log start offsets that the age and size limits call
-//! for.
+//! Retention for records that exist only in the bucket. Computes the log start offsets from the age and size limits.
 
 use std::ops::Range;
 
@@ -24,8 +23,8 @@ pub struct Expiring {
     pub bytes: Option<u64>,
 }
 
-/// Takes the LSN range of some batches, their latest append time, and an age in ms. Returns whether all of the batches
-/// are older than that age.
+/// The arguments are an LSN range of batches, the latest append time of those batches, and an age in ms. Returns
+/// whether all of the batches are older than that age.
 pub type AgeTest<'a> = &'a dyn Fn(Range<Lsn>, i64, u64) -> bool;
 
 /// Returns each partition's log start offset, which may be unchanged.

@@ -80,7 +80,7 @@ impl Index {
         Self { bucket, folder, root, cache: Rc::new(RefCell::new(cache)) }
     }
 
-    /// Returns an index for another root that shares this cache.
+    /// Returns an index for another root. The new index shares this index's cache.
     pub fn with_root(&self, bucket: Bucket, folder: LaneFolder, root: ObjectRef) -> Self {
         Self { bucket, folder, root, cache: Rc::clone(&self.cache) }
     }
@@ -133,7 +133,7 @@ impl Index {
         Ok(None)
     }
 
-    /// Returns the latest times among all batches of the partition that were ever in the remote log.
+    /// Returns the latest times among all of the partition's batches that were ever in the remote log.
     ///
     /// # Errors
     /// As [`Self::find`].
@@ -150,8 +150,8 @@ impl Index {
         Ok(self.table(last).await?.part(partition).copied())
     }
 
-    /// Binary-searches the remote log for the first catalog whose entry for the partition satisfies the predicate. If a
-    /// table does not list the partition, the partition's live records are all in later catalogs.
+    /// Binary-searches the remote log for the first catalog in which the partition's entry satisfies the predicate. If
+    /// a table does not list the partition, the partition's live records are all in later catalogs.
     pub(crate) async fn first_catalog(
         &self,
         root: &Root,
@@ -220,7 +220,7 @@ impl Index {
 
         let name = self.folder.name(id, kind);
         let bytes = self.bucket.get(&name, Some(range)).await?;
-        // Lookups for many partitions may be waiting for the same table. Only the first one decodes it.
+        // Lookups for many partitions may be waiting for the same table. Only the first lookup decodes the table.
         if let Some(item) = cached() {
             return Ok(item);
         }

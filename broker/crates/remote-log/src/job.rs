@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-/// A bucket operation in progress. Dropping it cancels the requests that it has not issued yet.
+/// A bucket operation in progress. Dropping the job cancels any of its requests that have not been issued yet.
 pub struct Job<T>(Pin<Box<dyn Future<Output = T>>>);
 
 impl<T> Job<T> {

@@ -5,9 +5,9 @@
 //! restore point ─▶ for each lane: state ─▶ root ─▶ catalogs ─▶ packs
 //! ```
 //! Packs are read in extents, which are runs of consecutive batches of one partition. A catalog consists of a table of
-//! partitions and, for each partition, a page listing its extents and aborted ranges. Partitions with the policy
-//! `delete` go to the remote log, and all others go to the backup. A root takes effect once a committed lane checkpoint
-//! references it. Claims on the bucket are numbered by generation.
+//! partitions, plus one page per partition. A page lists the partition's extents and aborted ranges. Partitions with
+//! the policy `delete` go to the remote log, and all others go to the backup. A root takes effect once a committed lane
+//! checkpoint references it. Claims on the bucket are numbered by generation.
 //!
 //! Objects are immutable. This crate does no I/O: its operations are futures that issue requests through a [`Bucket`].
 //! `FORMAT.md` describes the formats. Read `pack.rs` and `catalog.rs` first, then `upload.rs` and `index.rs`. `repair`

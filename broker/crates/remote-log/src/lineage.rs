@@ -1,4 +1,4 @@
-//! Distinguishes a lane's own objects from those that superseded clusters wrote to the same folder.
+//! Distinguishes a lane's own objects from objects in the same folder that were written by a superseded cluster.
 //!
 //! Suppose a cluster is restored from root 40, while the original cluster went on to root 45. The two clusters assign
 //! the same offsets to different records, so a repair must never list one of the other cluster's packs. Each generation
@@ -54,7 +54,8 @@ impl Lineage {
     }
 }
 
-/// Returns the latest generation that has written to these folders, even if its claim and restore points are lost.
+/// Returns the latest generation that has written to these folders, even if that generation's claim and restore points
+/// are lost.
 ///
 /// # Errors
 /// A bucket request fails.

@@ -23,8 +23,8 @@ pub struct LaneFolder {
 pub struct ObjectId {
     /// Number of the root for which the object was written.
     pub number: u64,
-    /// A random number that distinguishes the objects within one upload, and a failed upload's objects from those of
-    /// its retry.
+    /// A random number. It distinguishes the objects within one upload, and also distinguishes a failed upload's
+    /// objects from the retry's objects.
     pub nonce: u64,
 }
 
@@ -97,7 +97,8 @@ pub(crate) fn parse(name: &str) -> Option<(ObjectId, ObjectKind)> {
     (file_name(id, kind) == name).then_some((id, kind))
 }
 
-/// Encodes a value with a checksum. `tag` identifies the value's type, and `nonce` the object it belongs to.
+/// Encodes a value with a checksum. `tag` identifies the value's type, and `nonce` identifies the object that the value
+/// belongs to.
 pub(crate) fn encode(tag: u8, nonce: u64, value: &impl Field) -> Vec<u8> {
     let mut writer = Writer::new(FORMAT, tag);
     writer.u64(nonce);

@@ -14,17 +14,17 @@ use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId};
 
 use crate::{Bucket, IntactEntry, LaneFolder, ObjectId, ObjectKind, ObjectRef};
 
-/// Maximum size of an extent, beyond which no more batches are added to it. A reader may have to skip this many bytes
-/// to reach its offset.
+/// A batch is added to an existing extent only if the extent stays within this size. A reader may have to skip this
+/// many bytes to reach its offset.
 const EXTENT_BYTES: usize = 128 << 10;
 /// An extent spans at most this many ms of append time, since its batches expire together.
 const EXTENT_MS: u64 = 60_000;
-/// A pack is full at this number of extents, whatever its size.
+/// A pack with this many extents counts as full, regardless of its size.
 const EXTENTS_MAX: usize = 16_384;
 /// Size that marks a placeholder. No stored pack is this small.
 const PLACEHOLDER_BYTES: u32 = 1;
-/// Size that marks a placeholder whose loss has been accepted. Such a placeholder counts as accepted even if the
-/// metadata no longer lists the loss.
+/// Size that marks a placeholder for an accepted loss. Such a placeholder counts as accepted even if the metadata no
+/// longer lists the loss.
 pub(crate) const GIVEN_UP_BYTES: u32 = 2;
 
 /// Consecutive batches of one partition in a pack, with contiguous offsets. After a repair, the extent's byte range may
@@ -131,8 +131,8 @@ impl PackRef {
         matches!(self.object.bytes, PLACEHOLDER_BYTES | GIVEN_UP_BYTES)
     }
 
-    /// Builds the reference to the pack in which these batches were found. Returns `None` if they yield no valid
-    /// reference.
+    /// Builds the reference to the pack in which these batches were found. Returns `None` if a valid reference cannot
+    /// be built from them.
     pub(crate) fn with_entries(
         id: ObjectId,
         bytes: usize,
@@ -233,8 +233,8 @@ impl PackRef {
     }
 }
 
-/// Iterates over the entries in these bytes and their headers, stopping at the first incomplete entry. Bodies are not
-/// verified.
+/// Iterates over each entry in these bytes, together with its header. Stops at the first incomplete entry. Bodies are
+/// not verified.
 pub fn entries(mut bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
     std::iter::from_fn(move || {
         let header = EntryHeader::decode(bytes).ok()?;
@@ -306,7 +306,7 @@ impl PackBuilder {
         self.bytes += entry.len();
     }
 
-    /// Returns the description of the pack when stored as `object`, along with its content.
+    /// Finishes the pack, which will be stored as `object`. Returns the pack's description and its content.
     pub(crate) fn finish(self, object: ObjectRef) -> (StoredPack, Vec<Bytes>) {
         let mut extents = Vec::with_capacity(self.extent_count);
         let mut parts = Vec::with_capacity(self.extent_count);

@@ -1,6 +1,6 @@
-//! Before a bucket is attached, each broker proves that it has access and leaves a marker:
-//! `probes/<cluster>-<attempt>/<broker>`. The controller waits until it sees every broker's marker, which proves that
-//! they all use the same bucket.
+//! Before a bucket is attached, each broker proves that it has access, and then leaves a marker:
+//! `probes/<cluster>-<attempt>/<broker>`. The controller waits until it sees every broker's marker. That proves that
+//! all brokers use the same bucket.
 
 use bytes::Bytes;
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
@@ -66,7 +66,7 @@ impl Probe {
     }
 }
 
-/// Checks that this broker can still read the claimed bucket, and write to it if its cluster is the owner.
+/// Checks that this broker can still read the claimed bucket, and also write to it if this cluster is the owner.
 ///
 /// # Errors
 /// The first request that failed.

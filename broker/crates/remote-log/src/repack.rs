@@ -1,9 +1,9 @@
 //! Reclaims the space of dead records anywhere in a lane's remote log.
 //!
-//! A catalog without live records is removed from the root, and one that is at most half live is rewritten with new
-//! packs. The remote log therefore takes at most about twice the size of its live data. All of a partition's bytes in a
-//! catalog count as live until the partition's last record in that catalog is dead. So if all partitions have the same
-//! retention, a catalog goes from live to dead at once, and is removed without any copying.
+//! A catalog without live records is removed from the root, and a catalog that is at most half live is rewritten with
+//! new packs. The remote log therefore takes at most about twice the size of its live data. All of a partition's bytes
+//! in a catalog count as live until the partition's last record in that catalog is dead. So if all partitions have the
+//! same retention, a catalog goes from live to dead at once, and is removed without any copying.
 
 use std::ops::Range;
 
@@ -30,8 +30,8 @@ pub struct Repacked {
     pub next: Option<usize>,
 }
 
-/// Drops dead catalogs and repacks at most one catalog. Examines the oldest catalogs, and a few starting at index
-/// `from`. If `is_erasure` is set, a catalog with any batch of a deleted partition is also repacked.
+/// Drops dead catalogs and repacks at most one catalog. Examines the oldest catalogs, plus a few more starting at index
+/// `from`. If `is_erasure` is set, a catalog also qualifies for repacking if it has any batch from a deleted partition.
 ///
 /// # Errors
 /// An object is missing or damaged, or a bucket request fails.
@@ -65,7 +65,7 @@ pub async fn repack(
         }
 
         // If one of the catalog's packs is lost, the recorded sizes cannot show whether the remains of that pack hold
-        // deleted data. So an erasure always rewrites a catalog with a lost pack.
+        // deleted data. So an erasure always rewrites a catalog that has a lost pack.
         let has_lost_pack = table.packs.iter().any(|pack| bucket.is_given_up(pack.object));
         let is_erased =
             is_erasure && (has_lost_pack || may_have_deleted_bytes(&catalog, &table, starts));
@@ -82,8 +82,8 @@ pub async fn repack(
 }
 
 /// Whether the catalog's packs may contain data of deleted partitions. This compares sizes instead of looking for
-/// deleted partitions in the table, because after a repair a pack may also contain bytes that the table attributes to
-/// no partition.
+/// deleted partitions in the table, because after a repair a pack may also contain bytes that the table does not
+/// attribute to any partition.
 fn may_have_deleted_bytes(catalog: &CatalogRef, table: &Table, starts: &LogStarts) -> bool {
     let existing = table.parts.iter().filter(|part| !starts.is_deleted(part.partition));
     existing.fold(0u64, |sum, part| sum.saturating_add(part.bytes)) < catalog.pack_bytes
@@ -112,7 +112,7 @@ async fn rewrite(
         let copy =
             |bytes: Bytes| entries(&bytes).for_each(|(header, entry)| builder.push(&header, entry));
         if bucket.is_given_up(pack.object) {
-            // An operator may have put the pack back since its loss was accepted, so keep whichever extents are
+            // An operator may have put the pack back after its loss was accepted, so keep whichever extents are
             // readable now.
             let content = read_remains(&bucket, folder, pack.object.id).await?;
             extents.retain(|(partition, extent)| {

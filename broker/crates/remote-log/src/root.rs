@@ -12,9 +12,10 @@ const ROOT_TAG: u8 = 3;
 
 /// A lane's lists of catalogs, each ordered oldest first.
 ///
-/// A lane runs one upload at a time, and each root builds on the previous one. So if a root does not reference an older
-/// object, no later root will either, and the sweep relies on this to delete the object. The exception is a repair,
-/// which may reference dropped objects again. No sweep runs until a restore point includes the repaired root.
+/// A lane runs one upload at a time, and each root builds on the previous one. So once a root has dropped an older
+/// object, later roots will not reference that object either. The sweep relies on this when it deletes the object. The
+/// exception is a repair, which may reference dropped objects again. Sweeps therefore wait until a restore point
+/// includes the repaired root.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Root {
     pub remote_log: Vec<CatalogRef>,
@@ -23,15 +24,16 @@ pub struct Root {
     pub next_backup: Vec<CatalogRef>,
     /// For each partition, the first offset of a transaction that was still open, or whose abort marker was not
     /// uploaded yet. From this offset on, the catalogs' aborted ranges may be incomplete. `None` before cluster version
-    /// 4, in which the encoding ends before this field.
+    /// 4, because the older encoding ends before this field.
     pub open: Option<Vec<(PartitionId, Offset)>>,
-    /// Nonces of the packs in the remote log that the last repair could not recover.
+    /// Nonces of the remote log packs that the last repair could not recover.
     pub unreadable: Vec<u64>,
     /// Catalogs that a repair removed from the other lists. Until the backup renewal is complete, these catalogs may
     /// hold the last copy of a batch that is corrupt on disk.
     pub spare: Vec<CatalogRef>,
-    /// Earlier roots that a repair had to replace because the root or some of its catalogs were lost. They are
-    /// remembered in case the lost objects are put back, since a later repair can then fill the placeholders from them.
+    /// Earlier roots that a repair had to replace because the root or some of its catalogs were lost. These roots are
+    /// remembered because the lost objects may be put back. A later repair can then use the roots to fill the
+    /// placeholders.
     pub replaced: Vec<ObjectRef>,
     /// Intact batches that count as lost because their transaction outcome is lost. Their packs are never swept.
     pub withheld: Vec<PackOffsets>,
@@ -42,8 +44,8 @@ pub struct Root {
     pub owes_erasure: bool,
 }
 
-/// A range of one partition's offsets, and the pack that holds or held them. The root uses this for batches that the
-/// catalogs no longer associate with that pack: withheld batches, and lost records that have expired.
+/// A range of one partition's offsets, together with the pack that holds or held them. The root uses this for batches
+/// that the catalogs no longer associate with that pack: withheld batches, and lost records that have expired.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PackOffsets {
     pub pack: ObjectRef,

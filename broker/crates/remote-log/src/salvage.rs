@@ -9,7 +9,7 @@ use crate::damage::read_remains;
 use crate::{Bucket, Extent, LaneFolder, PackRef, intact_entries};
 
 impl PackRef {
-    /// Returns the intact entries of each extent, in offset order. A missing pack has none.
+    /// Returns the intact entries of each extent, in offset order. A missing pack yields no entries.
     ///
     /// # Errors
     /// A bucket request fails.

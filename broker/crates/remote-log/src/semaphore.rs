@@ -10,7 +10,7 @@ use std::task::Poll;
 pub struct Semaphore {
     amount_max: usize,
     used: Cell<usize>,
-    /// One ticket per waiting job. A dropped job leaves a dead ticket.
+    /// One ticket per waiting job. When a job is dropped, its ticket stays behind as a dead entry.
     waiting: RefCell<VecDeque<Weak<()>>>,
     /// Set when a waiting job may be able to proceed.
     has_changed: Cell<bool>,

@@ -49,7 +49,8 @@ impl Upload {
         ObjectId { number: self.number, nonce: self.random.next_u64() }
     }
 
-    /// Returns the index of an earlier root's remote log. Its cache is unbounded, so use it only for a few lookups.
+    /// Returns the index of an earlier root's remote log. The index has an unbounded cache, so use it only for a few
+    /// lookups.
     pub fn index(&self, root: ObjectRef) -> Index {
         Index::new(self.bucket.clone(), self.folder, root, usize::MAX)
     }
@@ -58,8 +59,8 @@ impl Upload {
     ///
     /// # Errors
     /// The root is unreadable, or the cluster's claim is missing from the bucket. A missing claim means that this
-    /// broker sees a different bucket than the other brokers, such as an unmounted directory. No root may list packs
-    /// written there.
+    /// broker sees a different bucket than the other brokers, such as an unmounted directory. A root must never list
+    /// packs that were written there.
     pub async fn load_root(
         &self,
         root: Option<ObjectRef>,
@@ -132,7 +133,7 @@ impl Upload {
         Ok(Catalog::after(table.parts.into_iter(), starts))
     }
 
-    /// Adds aborted ranges to stored catalogs that were written while those transactions were still open.
+    /// Adds aborted ranges to stored catalogs that were written while the ranges' transactions were still open.
     async fn add_to_earlier(
         &mut self,
         catalogs: &mut [CatalogRef],

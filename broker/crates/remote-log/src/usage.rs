@@ -1,4 +1,4 @@
-//! Sums the bytes of each partition under a root. This reads every catalog's table, so it runs only on demand.
+//! Sums each partition's bytes under a root. This reads every catalog's table, so it runs only on demand.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use crate::{Bucket, LaneFolder, ObjectRef, Root, Table, try_join_all};
 
 const TABLES_AT_ONCE: usize = 8;
 
-/// Bytes in packs, including dead records that no repack or renewal has dropped yet. A partition's queue state counts
-/// toward that partition.
+/// Bytes in packs, including dead records that have not yet been dropped by a repack or a renewal. A partition's queue
+/// state counts toward that partition.
 pub type Usage = BTreeMap<PartitionId, u64>;
 
 /// # Errors

@@ -27,7 +27,7 @@ pub enum Action {
     Report(LaneReport),
     /// Entries below this LSN are committed: acknowledge them to producers and serve them to consumers.
     Commit(Lsn),
-    /// More entries are in memory on a quorum, and producers are waiting for `quorum_memory` acknowledgments.
+    /// A quorum now has more entries in memory, and producers are waiting for `quorum_memory` acknowledgments.
     QuorumMemoryAdvanced,
     /// A quorum has confirmed this leadership, so check the requests that are waiting for confirmation.
     Confirmed,

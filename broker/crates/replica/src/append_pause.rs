@@ -14,7 +14,7 @@ pub enum AppendPause {
     Active {
         since: Monotonic,
     },
-    /// The last pause, which began at `since`, was too short for the new replicas.
+    /// The last pause, which began at `since`, ended before the new replicas had caught up.
     Over {
         since: Monotonic,
     },

@@ -1,10 +1,11 @@
 //! Confirms that a leader is still the leader, as Raft does for a read (ReadIndex, Ongaro 2014, section 6.4).
 //!
 //! A deposed leader cannot detect by itself that it has a successor, and timeouts do not help because its process may
-//! have been paused. So it sends a numbered round of messages to its followers, and a follower responds only if it
-//! still follows this epoch. If a quorum responds, no successor had been elected when the round began.
+//! have been paused. So it sends a numbered round of messages to its followers, and a follower responds only if it is
+//! still following in this epoch. If a quorum responds, that proves that no successor had been elected when the round
+//! began.
 //!
-//! One round is open at a time. Requests that arrive meanwhile share the next one.
+//! One round is open at a time. Requests that arrive meanwhile share the next round.
 
 use corelog_base::invariant;
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};

@@ -1,7 +1,8 @@
 //! Detects when a leader's disk makes no progress while a follower's disk does.
 //!
 //! A leader with a stalled disk still receives every acknowledgment, but cannot serve the new entries, because it must
-//! fsync them itself first. Time is counted in ticks, so that a process that was paused does not blame its disk.
+//! fsync them itself first. Time is counted in ticks, so that a pause of the whole process is not mistaken for a disk
+//! stall.
 
 use corelog_base::io::disk::OpId;
 use corelog_base::limits::DISK_STALL_TICKS;
@@ -28,7 +29,7 @@ impl IdleTicks {
 pub struct DiskStall {
     /// Durable LSN of the leader's log at the last tick.
     durable: Lsn,
-    /// The disk request for a new segment that appends were waiting for at the last tick.
+    /// The disk request that appends were waiting for at the last tick. The request is for a new segment.
     awaited_segment: Option<OpId>,
     idle_ticks: IdleTicks,
     /// Whether this disk is stalled while a follower's is not, so that another replica should lead.
@@ -36,9 +37,9 @@ pub struct DiskStall {
 }
 
 impl DiskStall {
-    /// `durable` and `end` refer to the leader's log. `awaited_segment` is the disk request for a new segment that
-    /// appends are waiting for. No entries are written during that wait, so comparing `durable` with `end` would not
-    /// reveal the stall.
+    /// `durable` and `end` refer to the leader's log. If appends are waiting for a new segment, `awaited_segment` is
+    /// the disk request for that segment. No entries are written during that wait, so comparing `durable` with `end`
+    /// would not reveal the stall.
     pub fn on_tick<'a>(
         &mut self,
         durable: Lsn,

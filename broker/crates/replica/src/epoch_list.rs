@@ -1,8 +1,8 @@
 //! Finds the point at which two logs diverge, from their epoch lists alone.
 //!
 //! An entry is identified by its epoch and LSN, and each epoch has one leader with one log. So if two logs have the
-//! same epoch at an LSN, they are equal up to there. An epoch list is a step function, given as pairs of an epoch and
-//! the LSN of its first entry. Kafka's leader epoch cache serves the same purpose.
+//! same epoch at an LSN, they are equal up to there. An epoch list is a step function, given as (epoch, LSN of the
+//! epoch's first entry) pairs. Kafka's leader epoch cache serves the same purpose.
 
 use corelog_base::lane_log::EpochList;
 use corelog_protocol::ids::{Epoch, Lsn};
@@ -13,8 +13,8 @@ pub fn epoch_at(epoch_list: &EpochList, lsn: Lsn) -> Option<Epoch> {
     after.checked_sub(1).and_then(|at| epoch_list.get(at)).map(|(epoch, _)| *epoch)
 }
 
-/// Returns the LSN below which the log `ours`, which ends at `end`, equals `theirs`. The last epoch of `theirs` is
-/// treated as open-ended.
+/// Returns the LSN below which the logs `ours` and `theirs` are equal. `ours` ends at `end`. The last epoch of `theirs`
+/// is treated as open-ended.
 ///
 /// Retention shortens epoch lists. Entries below the start of either list count as equal only if the logs share a later
 /// entry. Otherwise the result is 0, because those entries may be an uncommitted tail of any length.

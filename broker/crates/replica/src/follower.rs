@@ -27,10 +27,10 @@ pub struct Follower {
     /// Whether the leader wants acknowledgments for entries that are in memory but not fsynced yet, for the
     /// `quorum_memory` durability level.
     pub wants_memory_acks: bool,
-    /// State of this disk in the last message to the leader.
+    /// The state of this disk, as last reported to the leader.
     pub reported_disk: DiskState,
-    /// A commit index from the leader and its arrival time, kept while some entries below that index are not yet
-    /// readable here.
+    /// A commit index from the leader, together with its arrival time. Kept while some entries below that index are not
+    /// yet readable here.
     awaited_commit: Option<(Lsn, Monotonic)>,
     /// Arrival time of the last commit index whose entries are all readable here. Reads are at least that fresh.
     fresh_as_of: Option<Monotonic>,
@@ -61,8 +61,8 @@ impl Follower {
     }
 
     /// Called when a gap entry arrives. The cleaner removed the gap's entries because other entries made them obsolete,
-    /// and this follower may not have those other entries yet. They are below the leader's commit index, so this
-    /// follower serves no reads until it has caught up to that index.
+    /// and this follower may not have those other entries yet. The other entries are below the leader's commit index,
+    /// so this follower serves no reads until it has caught up to that index.
     pub fn on_gap(&mut self, now: Monotonic) {
         self.fresh_as_of = None;
         self.awaited_commit = None;

@@ -1,4 +1,4 @@
-//! The leader's view of one follower: how much of the log the follower has, and whether it is sent more entries.
+//! The leader's view of one follower: how much of the log the follower has, and whether to send it more entries.
 
 use std::collections::VecDeque;
 
@@ -28,12 +28,12 @@ pub struct Progress {
     pub received: Lsn,
     /// The follower has fsynced every entry below this LSN.
     pub durable: Lsn,
-    /// The compaction cycle that the follower reported in its last `Purged` message. Only messages since the follower
-    /// confirmed its position count.
+    /// The compaction cycle that the follower reported in its last `Purged` message. A message counts only if it
+    /// arrived after the follower confirmed its position.
     pub purged_cycle: Lsn,
     in_flight: InFlight,
-    /// Bytes that may be sent to a learner until the next tick. Negative after an entry that exceeded the allowance.
-    /// `None` means no limit.
+    /// Bytes that may be sent to a learner until the next tick. The value is negative if the last entry exceeded the
+    /// allowance. `None` means no limit.
     allowance: Option<i64>,
     /// Which batches the follower's disk has space for, according to its last message.
     pub disk: DiskState,
@@ -42,8 +42,8 @@ pub struct Progress {
     /// Time of the follower's last message. Not updated while probing, because the follower may have promised a later
     /// epoch.
     pub last_contact: Monotonic,
-    /// When the leader last announced itself to this follower, or when the follower confirmed its position with a full
-    /// disk. The next announcement is due one retry interval after this time, or immediately if this is `None`.
+    /// When the leader last announced itself to this follower. Also set when a follower whose disk is full confirms its
+    /// position. The next announcement is due one retry interval after this time, or immediately if this is `None`.
     announced_at: Option<Monotonic>,
     /// The time since which the follower has kept up, meaning that at each tick it had all entries from the previous
     /// tick.
@@ -52,15 +52,15 @@ pub struct Progress {
     pub is_durably_caught_up: bool,
 }
 
-/// Whether a follower is sent entries. The states are the same as in other Raft implementations.
+/// Determines whether the leader sends entries to a follower. The states are the same as in other Raft implementations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ProgressState {
     /// The follower has not yet confirmed how far its log matches the leader's.
     Probing,
     /// The follower's log matches the leader's below `sent`. Entries are sent only in this state.
     Replicating,
-    /// The follower needs entries that the leader's log no longer has, or cannot read. In the first case the leader
-    /// reads a snapshot for it.
+    /// The follower needs entries that the leader no longer has, or that the leader cannot read. In the first case the
+    /// leader reads a snapshot for the follower.
     NeedsSnapshot,
 }
 
@@ -104,7 +104,7 @@ impl Progress {
     }
 
     /// Called when the follower asks for entries from `next` on, which invalidates whatever was in flight. `next` may
-    /// be lower than before, since a follower truncates its log at an entry that it cannot read or repair.
+    /// be lower than before, since a follower truncates its log at an entry that it can neither read nor repair.
     pub fn become_replicating(&mut self, next: Lsn, durable: Lsn, disk: DiskState, now: Monotonic) {
         self.state = ProgressState::Replicating;
         self.sent = next;
@@ -118,8 +118,8 @@ impl Progress {
         self.announced_at = disk.is_full().then_some(now);
     }
 
-    /// Called when the link to the follower breaks, or the follower does not respond. No entries are sent until it has
-    /// confirmed its position again.
+    /// Called when the link to the follower breaks, or the follower does not respond. No entries are sent until the
+    /// follower has confirmed its position again.
     pub fn become_probing(&mut self) {
         self.state = ProgressState::Probing;
         self.in_flight.clear();
@@ -128,8 +128,8 @@ impl Progress {
         self.caught_up_since = None;
     }
 
-    /// Called when the follower needs entries that this leader cannot send. No entries are sent until it has confirmed
-    /// its position again.
+    /// Called when the follower needs entries that this leader cannot send. No entries are sent until the follower has
+    /// confirmed its position again.
     pub fn require_snapshot(&mut self) {
         self.state = ProgressState::NeedsSnapshot;
     }
@@ -187,7 +187,7 @@ impl Progress {
         }
     }
 
-    /// Whether entries are in flight and none has been acknowledged for `patience`.
+    /// True if entries are in flight, and `patience` has passed without any of them being acknowledged.
     pub fn is_stalled(&self, patience: Nanos, now: Monotonic) -> bool {
         !self.in_flight.is_empty() && self.in_flight.advanced_at + patience <= now
     }
@@ -210,8 +210,8 @@ impl Progress {
         is_due
     }
 
-    /// The purpose of a completed disk read for this follower that starts at `first`. Returns `None` if the follower no
-    /// longer needs the read.
+    /// Returns the purpose of a completed disk read for this follower. The read starts at `first`. Returns `None` if
+    /// the follower no longer needs the read.
     pub fn expected_read(&self, first: Lsn) -> Option<ExpectedRead> {
         match self.state {
             ProgressState::Probing => None,
@@ -222,7 +222,7 @@ impl Progress {
     }
 
     /// Called on each tick to record whether the follower is keeping up. `target` is the end of the leader's log at the
-    /// previous tick. A follower without contact since `contact_since` is not keeping up.
+    /// previous tick. A follower that has been silent since `contact_since` does not count as keeping up.
     pub fn update_caught_up(&mut self, target: Lsn, contact_since: Monotonic, now: Monotonic) {
         let is_in_contact = !self.is_probing() && self.last_contact >= contact_since;
         let has_entries = target > Lsn(0) && self.received.max(self.durable) >= target;
@@ -234,7 +234,7 @@ impl Progress {
     }
 }
 
-/// Messages with entries that were sent to a follower and are not acknowledged.
+/// The entry-carrying messages that were sent to a follower and have not been acknowledged yet.
 #[derive(Debug)]
 struct InFlight {
     /// For each message, oldest first, the LSN after its last entry and the size of its entries.

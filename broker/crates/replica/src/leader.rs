@@ -41,11 +41,12 @@ pub struct Leader {
     pub committed: Lsn,
     /// Every entry below this LSN is in memory on a quorum. Used for producers that ask for the `quorum_memory`
     /// durability level. Without such producers, followers acknowledge only after their fsync, so this LSN lags behind
-    /// what they actually have in memory.
+    /// what the followers actually have in memory.
     pub quorum_memory_end: Lsn,
     /// Producers wait for `quorum_memory` acknowledgments of entries below this LSN.
     pub awaited_memory_end: Lsn,
-    /// Time of the last progress report to the controller, and the followers that it named as caught up.
+    /// Time of the last progress report to the controller, together with the followers that the report listed as caught
+    /// up.
     pub last_report: Option<(Monotonic, Vec<BrokerId>)>,
     appointed_at: Monotonic,
     last_tick: Monotonic,
@@ -65,8 +66,8 @@ enum Service {
     /// The epoch start is not committed yet, or no quorum is in contact.
     Waiting,
     Serving,
-    /// The leader has asked the controller for a successor, because its log is damaged, its disk is stalled, or it is
-    /// deposed. It keeps replicating, but does not serve again in this epoch.
+    /// The leader has asked the controller for a successor, because the leader has a damaged log or a stalled disk, or
+    /// has been deposed. The leader keeps replicating, but does not serve again in this epoch.
     SteppedDown,
 }
 
@@ -163,8 +164,8 @@ impl Leader {
         self.followers.iter_mut().find(|follower| follower.broker == broker)
     }
 
-    /// The LSN that a quorum has reached: with n voters, the (n/2 + 1)-th largest of the leader's value `own` and the
-    /// followers' values, which `lsn_of` reads.
+    /// The LSN that a quorum has reached. With n voters, this is the (n/2 + 1)-th largest value. `own` is the leader's
+    /// value, and `lsn_of` reads a follower's value.
     fn quorum_lsn(&self, own: Lsn, lsn_of: impl Fn(&Progress) -> Lsn) -> Lsn {
         let mut ends: Vec<Lsn> = self.voting_followers().map(lsn_of).collect();
         ends.push(own);
@@ -199,14 +200,15 @@ impl Leader {
         self.quorum_lsn(end, |follower| follower.sent)
     }
 
-    /// Whether this leader and the followers that were in contact at `time` or later form a quorum.
+    /// Whether there is a quorum, counting this leader and the followers that were in contact at or after `time`.
     pub fn has_quorum_since(&self, time: Monotonic) -> bool {
         let in_contact =
             self.voting_followers().filter(|follower| follower.last_contact >= time).count();
         in_contact + 1 > self.voter_count / 2
     }
 
-    /// Whether full disks leave too few followers to commit a batch, although this leader's own disk has space.
+    /// True if this leader's own disk has space, but so many followers' disks are full that a batch cannot be
+    /// committed.
     pub fn quorum_lacks_disk_space(&self) -> bool {
         let reachable = || self.voting_followers().filter(|follower| !follower.is_probing());
         let with_room = reachable().filter(|follower| !follower.disk.is_full()).count();
@@ -217,7 +219,7 @@ impl Leader {
         self.followers.iter().any(|follower| follower.disk.is_full())
     }
 
-    /// Whether too few followers are left to commit group and queue state, even using their disk reserves.
+    /// True if too few followers have space to commit group and queue state, even when they use their disk reserves.
     pub fn quorum_lacks_reserve(&self) -> bool {
         let takes_state = |follower: &&Progress| match follower.disk {
             DiskState::HasRoom => !follower.is_probing(),
@@ -229,17 +231,17 @@ impl Leader {
     }
 
     /// Whether this follower may store the next entries in its disk reserve. When the cluster's disks are full, the
-    /// reserve makes it possible to commit group and queue state, and the entry that frees disk space. Batches that
-    /// precede those entries in the log may use the reserve too, but new records never do.
+    /// reserve makes it possible to commit group and queue state, as well as the entry that frees disk space. Batches
+    /// that precede those entries in the log may use the reserve too, but new records never do.
     ///
-    /// `is_disk_full` says whether the leader's own disk is out of space for records right now, whereas the field of
-    /// that name dates from the last tick.
+    /// The parameter `is_disk_full` says whether the leader's own disk is out of space for records right now. The field
+    /// with the same name holds the value from the last tick.
     pub fn may_use_reserve(&self, broker: BrokerId, is_disk_full: bool) -> bool {
         (is_disk_full || self.quorum_lacks_disk_space()) && self.is_in_most_advanced_quorum(broker)
     }
 
-    /// Whether this follower is in the quorum formed by the leader and the followers with the longest logs. These
-    /// followers need the least disk space to catch up to the entry that frees space.
+    /// Whether this follower is in the most advanced quorum, which consists of the leader and the followers with the
+    /// longest logs. These followers need the least disk space to catch up to the entry that frees space.
     fn is_in_most_advanced_quorum(&self, broker: BrokerId) -> bool {
         let rank = |follower: &Progress| {
             (follower.received.max(follower.durable), std::cmp::Reverse(follower.broker))
@@ -282,9 +284,9 @@ impl Leader {
         self.disk_stall.is_detected
     }
 
-    /// Called on each tick to record which followers are keeping up, that is, have the entries that the log had at the
-    /// previous tick. A follower without contact since `contact_since` is not keeping up. `end` is the current end of
-    /// this leader's log.
+    /// Called on each tick to record which followers are keeping up. A follower keeps up if it has the entries that the
+    /// log had at the previous tick. A follower that has been silent since `contact_since` does not count as keeping
+    /// up. `end` is the current end of this leader's log.
     pub fn update_caught_up(&mut self, end: Lsn, contact_since: Monotonic, now: Monotonic) {
         for follower in &mut self.followers {
             follower.update_caught_up(self.end_at_tick, contact_since, now);

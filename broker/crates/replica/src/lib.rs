@@ -1,8 +1,8 @@
 //! Lane replication: one replica's decisions, as a pure state machine. A replica promises epochs, responds to fences,
 //! leads or follows, and knows which entries are committed.
 //!
-//! Invariants: nothing here knows about disks, sockets or shards, and a message is emitted only after the state that it
-//! promises is durable.
+//! Invariants: nothing here knows about disks, sockets or shards, and if a message promises some state, that state is
+//! durable before the message is emitted.
 //!
 //! Read `message.rs` first, then [`Replica`] in `member.rs`, then `leader.rs`. The protocol and its rules are in
 //! `model/README.md`. `shard/src/state/replication.rs` executes the replica's actions.

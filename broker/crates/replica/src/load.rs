@@ -26,7 +26,7 @@ pub struct Traffic {
     pub bytes_in: u64,
     pub records_in: u64,
     pub bytes_out: u64,
-    /// Batches appended, plus partitions with data in fetch responses.
+    /// The number of batches appended, plus the number of partitions that had data in fetch responses.
     pub requests: u64,
 }
 
@@ -152,7 +152,8 @@ mod tests {
 
     const BEGAN: Monotonic = Monotonic(77);
 
-    /// Samples once a second for `seconds`, with `bytes` and 3 records produced in each. Returns the totals.
+    /// Samples once a second for `seconds`. In each second, `bytes` bytes and 3 records are produced. Returns the
+    /// totals.
     fn measure(meter: &mut Meter, mut total: Traffic, seconds: u64, bytes: u64) -> Traffic {
         for _ in 0..seconds {
             total.on_taken(bytes, 3);

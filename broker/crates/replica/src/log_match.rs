@@ -13,7 +13,7 @@ pub struct LeaderAnnounce {
     pub epoch: Epoch,
     /// Each epoch of the leader's log, with the LSN of its first entry.
     pub epoch_list: Vec<(Epoch, Lsn)>,
-    /// End of the leader's log. No replica has an entry of the leader's epoch at or beyond this LSN.
+    /// End of the leader's log. On every replica, all entries from the leader's epoch are below this LSN.
     pub end: Lsn,
 }
 
@@ -43,10 +43,11 @@ pub enum LogMatch {
 /// - Truncate from the first entry that differs from the leader's.
 /// - The first time that the logs are compared in the leader's epoch, also truncate everything from the leader's epoch
 ///   start on.
-/// - If entries are unreadable, remember where they end until they have been fetched again.
+/// - If entries are unreadable, remember where they end, and keep that bound until they have been fetched again.
 ///
-/// A log that shares no entry with the leader's shortened epoch list is truncated to nothing. No election needs that
-/// log: the first entry in the leader's list is committed, so a quorum of replicas has more recent logs.
+/// If a log shares no entry with the leader's shortened epoch list, the whole log is truncated. That log is not needed
+/// for any election, because the first entry in the leader's list is committed, so a quorum of replicas has more recent
+/// logs.
 pub fn match_log(leader: &LeaderAnnounce, log: &impl LaneLog, accepted: Epoch) -> LogMatch {
     let unreadable_end = log.unreadable_end();
     // Entries after an unreadable one are fetched again.

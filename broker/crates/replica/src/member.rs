@@ -9,8 +9,8 @@
 //! A fenced replica tells the controller how much of the log it has. The controller appoints a leader based on these
 //! responses, and the leader announces itself to the other replicas.
 //!
-//! An input (a view, a message, an fsync, the end of a recovery) is recorded first. Then [`Replica::advance`] takes the
-//! next step that the state allows, so inputs may arrive in any order.
+//! Each input (a view, a message, an fsync, the end of a recovery) is first recorded. Then [`Replica::advance`] takes
+//! the next step that the state allows. So inputs may arrive in any order.
 //!
 //! Invariant: once a replica decides to promise an epoch, it sends no message for a lower epoch.
 //!
@@ -47,13 +47,13 @@ use super::vote::Vote;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LaneView {
     pub epoch: Epoch,
-    /// The leader of this epoch, and the log position that the controller based the appointment on. The appointed
-    /// replica may lead only if its log is readable up to that position.
+    /// The leader of this epoch, together with the log position on which the controller based the appointment. The
+    /// appointed replica may lead only if its log is readable up to that position.
     pub leader: Option<(BrokerId, Position)>,
     /// Replicas that count towards a quorum.
     pub members: Vec<BrokerId>,
-    /// Whether a fence must still take into account the replica set from before the last reassignment. This is no
-    /// longer necessary once the epoch-start entry of this epoch is committed.
+    /// Whether a fence must still take the previous replica set into account, that is, the set from before the last
+    /// reassignment. This is no longer necessary once the epoch-start entry of this epoch is committed.
     pub previous_set_counts: bool,
     /// Leadership transfer in progress.
     pub transfer: Option<Transfer>,
@@ -65,11 +65,11 @@ pub struct LaneView {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Transfer {
     pub to: BrokerId,
-    /// Identifies the transfer, so that a late report does not complete another one.
+    /// Identifies the transfer, so that a late report cannot complete a different transfer.
     pub number: u64,
 }
 
-/// Role of a replica in the epoch that it has promised.
+/// A replica's role in the epoch that it has promised.
 #[derive(Debug)]
 enum ReplicaRole {
     /// Has promised an epoch, and is waiting to learn who leads it.
@@ -78,7 +78,7 @@ enum ReplicaRole {
     Transitioning(NextRole),
     Leading(Leader),
     Following(Follower),
-    /// The data directory failed, or the replica was removed from this broker. It sends no more messages.
+    /// The data directory failed, or the replica was removed from this broker. The replica sends no more messages.
     Failed,
 }
 
@@ -104,7 +104,8 @@ pub struct Replica {
     actions: VecDeque<Action>,
     /// The last leader that announced itself, if this replica is not following it yet.
     announced: Option<LeaderAnnounce>,
-    /// The last response to the promised epoch's fence, kept so that it is resent only on a tick or when it changes.
+    /// The last response to the promised epoch's fence. It is kept so that the response is resent only on a tick or
+    /// after a change.
     last_answer: Option<FenceAnswer>,
     /// The epoch in which this replica has declined to lead. Kept so that the controller is told only once per tick.
     declined_epoch: Epoch,
@@ -113,7 +114,7 @@ pub struct Replica {
     /// Whether the replica is about to pause for a move to another disk, in which case it also offers to transfer its
     /// leadership.
     is_switching_disk: bool,
-    /// Brokers with a wrong clock, or without access to the bucket. They lead only if no other broker can.
+    /// Brokers that have a wrong clock or cannot access the bucket. They lead only if no other broker can.
     unfit: Vec<BrokerId>,
     /// Number of the leadership transfer that was last reported as ready.
     transfer_reported: Option<u64>,
@@ -181,7 +182,7 @@ impl Replica {
         }
     }
 
-    /// The leader role, if this replica has it in this epoch.
+    /// The leader's state, if this replica is the leader in this epoch.
     fn leader_in(&mut self, epoch: Epoch) -> Option<&mut Leader> {
         self.leader_mut().filter(|leader| leader.epoch == epoch)
     }
@@ -244,7 +245,7 @@ impl Replica {
     pub fn on_log_open(&mut self, log: &impl LaneLog, now: Monotonic) {
         self.is_log_open = true;
         if log.is_dormant() && matches!(self.role, ReplicaRole::Transitioning(_)) {
-            // The log could not be reopened as requested, because more of it is unreadable than was known. The
+            // The log could not be reopened as requested, because more of it turned out to be unreadable. The
             // transition restarts with the readable part.
             self.role = ReplicaRole::Fenced;
         }
@@ -322,7 +323,8 @@ impl Replica {
                 }
             }
             LaneMessage::ReplicateFrom { next, durable, disk } => {
-                // A follower whose log matches the leader's cannot ask for an entry beyond its end.
+                // If a follower's log matches the leader's, the follower cannot ask for an entry beyond the end of the
+                // leader's log.
                 let Some(leader) = self.leader_in(epoch).filter(|_| next <= log.next_lsn()) else {
                     return;
                 };
@@ -334,7 +336,7 @@ impl Replica {
             LaneMessage::Ack { received, durable, disk } => {
                 let Some(leader) = self.leader_in(epoch) else { return };
                 if let Some(follower) = leader.follower(from) {
-                    // No follower can have more of this epoch than its leader.
+                    // A follower cannot have more entries from this epoch than its leader has.
                     let end = log.next_lsn();
                     follower.on_ack(received.min(end), durable.min(end), disk, now);
                 }
@@ -440,7 +442,7 @@ impl Replica {
         match self.announced.take_if(|leader| leader.epoch <= promised) {
             Some(leader) if leader.epoch == promised => self.become_follower(leader, log, now),
             // A single-replica lane increments its epoch without the controller, so its log may have used the
-            // metadata's epoch already. Declining makes the controller move on to a higher epoch.
+            // metadata's epoch already. If this replica declines, the controller moves on to a higher epoch.
             _ if self.is_sole_replica()
                 && self.view.leader.is_none()
                 && (accepted >= self.view.epoch || promised > self.view.epoch) =>
@@ -452,7 +454,7 @@ impl Replica {
                 Some((broker, position)) if broker == self.me => self.become_leader(position, log),
                 // Another replica was appointed leader, and will announce itself.
                 Some(_) => {}
-                // Wait for the fsync, because the response counts only durable entries, but entries in memory may have
+                // Wait for the fsync. The response counts only durable entries, but entries in memory may already have
                 // been acknowledged with `quorum_memory`.
                 None if log.durable_from(log.next_lsn()) < log.next_lsn() => {}
                 None => self.answer_fence(log),
@@ -502,22 +504,22 @@ impl Replica {
         }
     }
 
-    /// Starts leading the promised epoch, for which this replica was appointed, or declines. Implements rules 10 to 12
-    /// of the model.
+    /// Called when this replica was appointed leader of the promised epoch. The replica either starts leading or
+    /// declines. Implements rules 10 to 12 of the model.
     fn become_leader(&mut self, position: Position, log: &impl LaneLog) {
         invariant!(self.is_log_open);
         invariant!(self.view.epoch == self.vote.promised);
 
         let epoch = self.vote.promised;
 
-        // A leader never resumes an epoch, because after a crash it may lack entries that it has sent, and would reuse
-        // their LSNs.
+        // A leader never resumes an epoch. After a crash it may lack entries that it has already sent, so it would
+        // reuse their LSNs.
         let is_new_epoch = self.accepted(log) < epoch || is_planted(Bug::LeaderResumes);
         let has_entries =
             is_readable_through(log, position) || is_planted(Bug::LeaderWithMissingEntries);
-        // If the sole replica has an unreadable entry, leading would truncate the later entries, and no other replica
-        // has them. Decline instead. The lane then reverts to a single-replica lane, whose recovery keeps those
-        // entries.
+        // If the sole replica has an unreadable entry, it would have to truncate the later entries in order to lead,
+        // and no other replica has them. Decline instead. The lane then reverts to a single-replica lane, whose
+        // recovery keeps those entries.
         let would_lose_entries = self.is_sole_replica() && log.unreadable_end().is_some();
         if !is_new_epoch
             || !has_entries
@@ -529,8 +531,8 @@ impl Replica {
 
         self.role = ReplicaRole::Transitioning(NextRole::Lead(epoch));
 
-        // The epoch must be durably recorded as accepted before its first entry is sent. If the log is reopened, the
-        // epoch is recorded in its new segment's header. Otherwise it is recorded in the vote.
+        // The epoch must be durably recorded as accepted before the epoch's first entry is sent. If the log is
+        // reopened, the epoch is recorded in the new segment's header. Otherwise it is recorded in the vote.
         let resume = Resume::new(log.readable_end().end, epoch, None);
         if log.unreadable_end().is_some() {
             self.reopen(Action::TruncateLog(resume));
@@ -550,8 +552,8 @@ impl Replica {
         }
     }
 
-    /// Whether this is the only voting replica, because the lane had a single replica and its new replicas are
-    /// learners.
+    /// Whether this is the only voting replica. That happens when the lane had a single replica, and its new replicas
+    /// are still learners.
     fn is_sole_replica(&self) -> bool {
         self.view.members == [self.me] && !self.view.previous_set_counts
     }
@@ -572,9 +574,9 @@ impl Replica {
             self.view.target_replicas.contains(&self.me) && !self.view.members.contains(&self.me);
         let may_be_old = is_learner || log.has_lost_files();
         let matching = match may_be_old && log.has_compaction() && log.next_lsn() > Lsn(0) {
-            // This replica's files may be outdated. They may date from a time when no leader waited for this replica to
-            // compact, or from before the replica reported its last compaction. The files could then still contain
-            // deleted values whose tombstones the other replicas have removed, so the whole log is discarded.
+            // This replica's files may be outdated. They may date from a time when leaders did not wait for this
+            // replica to compact, or from before the replica reported its last compaction. The files could then still
+            // contain deleted values whose tombstones are gone from the other replicas, so the whole log is discarded.
             true => {
                 let acked_end = log.unreadable_end().unwrap_or(log.next_lsn());
                 LogMatch::TruncateLog(Resume::new(Lsn(0), epoch, Some(acked_end.min(leader.end))))

@@ -40,9 +40,9 @@ const FORMAT: u8 = 2;
 /// A message between two replicas of a lane. The lane and epoch are sent alongside it; see [`Self::encode`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LaneMessage {
-    /// The sender leads this epoch. `epoch_list` lists the epochs in its log, each with the LSN of its first entry. `end`
-    /// is the end of its log, beyond which no follower has an entry from this epoch. The follower responds with
-    /// `ReplicateFrom`.
+    /// The sender leads this epoch. `epoch_list` lists the epochs in its log, each with the LSN of its first entry.
+    /// `end` is the end of the sender's log. On every follower, all entries from this epoch are below `end`. The
+    /// follower responds with `ReplicateFrom`.
     LeaderAnnounce { epoch_list: Vec<(Epoch, Lsn)>, end: Lsn },
     /// The follower's log matches the leader's below `next`, so the leader should send entries from there on. Entries
     /// below `durable` are fsynced and readable on the follower. `disk` is the same as in `Ack`.
@@ -52,8 +52,9 @@ pub enum LaneMessage {
     /// Entries below `durable` are fsynced, readable and equal to the leader's. Entries below `received` are in memory.
     /// `disk` says which batches the follower's disk has space for.
     Ack { received: Lsn, durable: Lsn, disk: DiskState },
-    /// The leader's log starts at `first`, beyond the follower's end. The payload is the checkpoint entry at that
-    /// start, as stored, and the follower replaces its log with it. `end` is the same as in `LeaderAnnounce`.
+    /// The leader's log starts at `first`, which is beyond the end of the follower's log. The payload is the checkpoint
+    /// entry at `first`, as stored. The follower replaces its log with that checkpoint. `end` is the same as in
+    /// `LeaderAnnounce`.
     InstallSnapshot { first: Lsn, end: Lsn },
     /// The sending shard is alive. One heartbeat counts for all lanes that two shards share.
     Heartbeat,
@@ -64,18 +65,18 @@ pub enum LaneMessage {
     /// The sender does not have the requested entry either. The payload is the entry's header, if that is still
     /// readable. `had_it` means that the entry was, or may have been, durable on the sender.
     RepairMiss { lsn: Lsn, had_it: bool },
-    /// The follower's disk no longer holds any value that is deleted by a tombstone from this or an earlier compaction
-    /// cycle.
+    /// The follower has purged from its disk all values that were deleted by tombstones from this compaction cycle or
+    /// an earlier one.
     Purged { round: Lsn },
-    /// The committed log start offsets. The leader sends this message to a follower whose disk is too full to append
-    /// the entries that contain these offsets. The payload is the body of a log start entry. `cleanable_end` is the LSN
-    /// of a committed lane checkpoint, or 0.
+    /// The committed log start offsets. These offsets normally arrive in entries. The leader sends this message if the
+    /// follower's disk is too full to append those entries. The payload is the body of a log start entry.
+    /// `cleanable_end` is the LSN of a committed lane checkpoint, or 0.
     LogStarts { cleanable_end: Lsn },
     /// The leader asks whether it is still the leader; see `confirmation.rs`.
     ConfirmLeader { round: u64 },
     /// The sender still follows the receiver in this epoch.
     LeaderConfirmed { round: u64 },
-    /// The sender has promised this epoch, which is higher than the one in which the receiver leads.
+    /// The sender has promised this epoch, which is higher than the epoch that the receiver leads.
     Deposed,
     /// The sender has reopened its log within this epoch, for example on another disk. The leader must announce itself
     /// again.

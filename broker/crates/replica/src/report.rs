@@ -21,12 +21,13 @@ pub enum LaneReport {
     /// The new replica set has committed the epoch start, so the previous set no longer counts.
     Reassigned { lane: LaneId, epoch: Epoch },
     /// This epoch's leader proposes one of these caught-up followers as the next leader, preferably the first.
-    /// `is_draining` means that the leader's broker is draining or shutting down. Otherwise its disk is full, or the
-    /// only candidate is the preferred leader.
+    /// `is_draining` means that the leader's broker is draining or shutting down. Otherwise the leader's disk is full,
+    /// or the only candidate is the preferred leader.
     TransferOffered { lane: LaneId, epoch: Epoch, candidates: Vec<BrokerId>, is_draining: bool },
     /// The followers' replication progress, sent once a second by a serving leader.
     Progress(LaneProgress),
-    /// The lane's load on its leader, sent with each progress report once it has been measured.
+    /// The load that the lane puts on its leader. Once the load has been measured, it is sent with each progress
+    /// report.
     Load(LaneLoad),
     /// A leadership transfer is ready: appends are paused, every entry is committed, and the target has fsynced them
     /// all.
@@ -35,8 +36,8 @@ pub enum LaneReport {
     Files(ReplicaUsage),
     /// The broker's data directories, sent every few seconds.
     Disks(Vec<DiskUsage>),
-    /// The disk move with this number has either failed, or finished copying so that the replica is waiting for the
-    /// switch. `life` identifies the sender's process.
+    /// The disk move with this number has either failed or finished copying. If it has finished, the replica is waiting
+    /// for the switch. `life` identifies the sender's process.
     DiskMoveEnded { lane: LaneId, number: u64, life: u64, is_complete: bool },
 }
 

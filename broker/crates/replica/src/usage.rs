@@ -24,7 +24,7 @@ pub struct ReplicaUsage {
     pub erasure: Option<ErasureProgress>,
     /// The log has failed, or has entries that cannot be read.
     pub is_damaged: bool,
-    /// The broker was started with permission to give up lost records.
+    /// The broker was started with permission to accept the loss of records.
     pub accepts_loss: bool,
 }
 
@@ -35,8 +35,8 @@ pub struct ErasureProgress {
     pub number: u64,
     /// Size of the files that may still contain deleted data. At least 1 until the last of them is gone.
     pub bytes_left: u64,
-    /// End of the log when the erasure began on this replica. Any batch of a deleted topic beyond this LSN was received
-    /// from another replica, because this replica appends no new ones.
+    /// End of the log when the erasure began on this replica. This replica appends no new batches for deleted topics,
+    /// so any such batch beyond this LSN was received from another replica.
     pub start_lsn: Lsn,
     /// Current end of the log, which matters because a replica that is behind may still receive batches of deleted
     /// topics.

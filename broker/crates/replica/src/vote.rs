@@ -7,8 +7,8 @@
 //! ```text
 //! magic u64 | version u32 | lane u32 | number u64 | promised u64 | accepted u64 | incarnation u64 | crc32c u32
 //! ```
-//! If both blocks are readable, the one with the higher number wins. If one is unreadable, it may be the later one, so
-//! the promise is unknown. The replica then does not participate until it can promise again
+//! If both blocks are readable, the one with the higher number wins. If one is unreadable, it may have held the later
+//! vote, so the promise is unknown. The replica then stays inactive until it can make a new promise
 //! (`shard/src/lanes/replication/lost_vote.rs`).
 //!
 //! A power failure alone cannot cause this. Two votes differ only in the first 512 bytes of a block, and a device tears
@@ -33,8 +33,8 @@ pub struct Vote {
     /// The replica rejects leaders from lower epochs.
     pub promised: Epoch,
     /// Last epoch in which the replica accepted entries or was the leader. If the replica had to truncate its log
-    /// first, the epoch is recorded in the new segment's header instead, so that the truncation and the epoch take a
-    /// single durable write.
+    /// first, the epoch is recorded in the new segment's header instead, so that one durable write records both the
+    /// truncation and the epoch.
     pub accepted: Epoch,
 }
 
@@ -71,7 +71,8 @@ impl VoteRecord {
         block[CRC_COVERED_BYTES..CRC_COVERED_BYTES + 4].copy_from_slice(&crc.to_le_bytes());
     }
 
-    /// Returns the last vote in a vote file, or `None` if it is uncertain or belongs to another lane or incarnation.
+    /// Returns the last vote in a vote file, or `None` if that vote is uncertain or belongs to another lane or
+    /// incarnation.
     pub fn decode(lane: LaneId, incarnation: Incarnation, file: &[u8]) -> Option<Self> {
         let (first, second) = file.split_at_checked(BLOCK_BYTES)?;
         let read = |at, block| {

@@ -19,7 +19,7 @@ pub enum PointChoice {
     Exactly(PointId),
 }
 
-/// A restore point whose metadata is consistent with the rest of its contents, and whose lanes can be restored.
+/// A usable restore point: its metadata is consistent with the rest of its contents, and its lanes can be restored.
 #[derive(Debug)]
 pub struct Chosen {
     pub point: RestorePoint,

@@ -50,7 +50,7 @@ pub enum RestoreError {
     Write(String),
 }
 
-/// One line for each of the first `count_max` defects, each with up to the same number of lost ranges.
+/// Describes each of the first `count_max` defects on one line. Each line lists at most `count_max` lost ranges.
 pub fn describe_defects(defects: &[Defect], metadata: &State, count_max: usize) -> String {
     let mut lines = Vec::new();
     for defect in defects.iter().take(count_max) {

@@ -3,11 +3,11 @@
 //! Those clients have seen state that is newer than the restore point. So a restore, and `corelogd recover` too,
 //! replays each journal and appends to it:
 //!
-//! - Each transactional id fences its producer, which could otherwise commit a transaction that is only partly in the
-//!   restore point.
-//! - Each group loses its members, which could otherwise commit offsets that new records will get.
-//! - A committed offset at or past its partition's end moves to the first new record, because the lanes do not all end
-//!   at the same instant.
+//! - The producer of each transactional id is fenced. Otherwise it could commit a transaction that is only partly in
+//!   the restore point.
+//! - The members of each group are removed. Otherwise they could commit offsets that will be assigned to new records.
+//! - If a committed offset is at or past its partition's end, it is moved to the first new record. Such offsets occur
+//!   because the lanes do not all end at the same instant.
 //!
 //! Queues need no fix, because their state is in the same lane as their records.
 
@@ -31,7 +31,7 @@ use crate::{NewBatch, OffsetJumps, RestoreError};
 /// Maximum size of an appended batch. Large enough for the longest record.
 const BATCH_BYTES_MAX: usize = 32 << 10;
 
-/// The changes that a restore has made to the state in its restore point.
+/// The changes that a restore has made to the state from the restore point.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Mended {
     pub fenced_ids: usize,
@@ -47,7 +47,7 @@ pub struct Journals<'a> {
     jumps: OffsetJumps,
     now: Wall,
     stored: Ledger,
-    /// The replayed coordinator of each journal partition in the lane that is being copied.
+    /// The replayed coordinators, by journal partition. Covers only the lane that is being copied.
     groups: BTreeMap<PartitionId, group::Coordinator>,
     transactions: BTreeMap<PartitionId, transaction::Coordinator>,
     unreadable: Option<PartitionId>,
@@ -55,8 +55,8 @@ pub struct Journals<'a> {
 }
 
 impl<'a> Journals<'a> {
-    /// Prepares the fix-up. `partitions` has the partition bounds before the offset jumps. Committed offsets for
-    /// partitions that are not listed there are left unchanged.
+    /// Prepares the fix-up. `partitions` holds the partition bounds before the offset jumps. If a partition is not
+    /// listed there, its committed offsets are left unchanged.
     pub fn new(
         metadata: &'a State,
         partitions: &'a BTreeMap<PartitionId, PartitionBounds>,

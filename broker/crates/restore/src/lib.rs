@@ -46,8 +46,8 @@ pub use offset_jumps::{NewBatch, OffsetJumps};
 pub struct Request {
     pub url: Box<str>,
     pub point: PointChoice,
-    /// If set, the restore point must contain this topic. The topic's retention limit is lifted, so that no record
-    /// expires before it is copied. Losses in other topics do not have to be accepted.
+    /// If set, the restore point must contain this topic. The topic's retention limit is lifted, so that records cannot
+    /// expire before they are copied. Losses in other topics do not have to be accepted.
     pub topic: Option<String>,
     pub mode: Mode,
     /// Whether to restore everything that is intact, from the newest usable restore point. If not set, any loss fails
@@ -67,8 +67,8 @@ pub struct Request {
 }
 
 impl Request {
-    /// Returns the request for a restore drill with the newest restore point. A caller that keeps the files must still
-    /// choose the ids and the seed.
+    /// Returns the request for a restore drill that uses the newest restore point. A caller that keeps the files must
+    /// still choose the ids and the seed.
     pub fn read_only(url: &str, now: Wall) -> Self {
         Self {
             url: url.into(),
@@ -90,7 +90,7 @@ impl Request {
 pub enum Mode {
     /// Neither the restore nor its broker writes to the bucket.
     ReadOnly,
-    /// The new cluster owns the bucket, and the previous owner loses it permanently.
+    /// The new cluster owns the bucket, and the previous owner permanently loses ownership.
     TakeOver,
 }
 
@@ -139,7 +139,7 @@ pub enum Progress {
 pub struct Restored {
     pub point: PointId,
     pub time: Wall,
-    /// The metadata for the broker's first startup, in the form that `corelogd recover` leaves it.
+    /// The metadata for the broker's first startup, in the same form that `corelogd recover` produces.
     pub metadata: State,
     /// The partitions at the restore point, without their offset jumps.
     pub partitions: BTreeMap<PartitionId, PartitionBounds>,
@@ -206,8 +206,8 @@ pub async fn restore(
         return copy_point(bucket, request, chosen, None, output).await;
     }
 
-    // Neither a mistake in the request nor a damaged object may cost the previous owner its bucket, so a trial run
-    // reads everything before the claim.
+    // The previous owner must not lose its bucket because of a mistake in the request or a damaged object. So a trial
+    // run reads everything before the claim.
     let founder = chosen.record.founder;
     let folders = chosen.point.lanes.iter().map(|lane| lane.folder);
     let newest = last_writer(bucket, folders).await?.max(chosen.newest.generation);
@@ -222,8 +222,8 @@ pub async fn restore(
     let chosen = choose(bucket, request).await?;
     let restored = copy_point(bucket, request, chosen, Some(generation), output).await?;
 
-    // A loss that the trial did not find may be a transient fault in the object store, and the operator has accepted
-    // only permanent losses.
+    // If the trial did not find a loss, that loss may be caused by a transient fault in the object store. The operator
+    // has accepted only permanent losses, so a new loss fails the restore.
     let is_known = |defect: &Defect| {
         trial
             .defects
@@ -296,7 +296,7 @@ async fn claim_next(
     if claim.create(bucket).await? { Ok(generation) } else { Err(RestoreError::ClaimLost) }
 }
 
-/// Whether a defect may cost records that the request asks for.
+/// Whether a defect may cause the loss of records that the request asks for.
 fn concerns(request: &Request, defect: &Defect, metadata: &State) -> bool {
     let Some(topic) = request.topic.as_ref().and_then(|name| metadata.topic(name)) else {
         return true;

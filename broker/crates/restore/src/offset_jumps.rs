@@ -1,8 +1,8 @@
 //! Keeps new records from reusing the offsets of lost ones.
 //!
-//! A consumer may have read up to offset 150, while the restored partition ends at 100. If new records began at 100,
-//! the consumer would silently skip fifty of them. So each partition gets an offset jump: a batch without records that
-//! covers a billion offsets. A fetch at 150 returns that batch and then the first new record, as it would after
+//! Suppose that a consumer has read up to offset 150, but the restored partition ends at 100. If new records began at
+//! 100, the consumer would silently skip fifty of them. So each partition gets an offset jump: a batch without records
+//! that covers a billion offsets. A fetch at 150 returns that batch and then the first new record, as it would after
 //! compaction.
 
 use corelog_base::limits::CLUSTER_VERSION_0_5;
@@ -47,13 +47,13 @@ impl OffsetJumps {
         Self { batch_offsets, batch_count: clusters_before.min(BATCHES_MAX) }
     }
 
-    /// Returns the longest possible offset jumps. Used for a lane whose end offsets are unknown, so that the jumps
-    /// still cover all lost offsets.
+    /// Returns the longest possible offset jumps. These are used when a lane's end offsets are unknown, so that all
+    /// lost offsets are still covered.
     pub fn longest(self) -> Self {
         Self { batch_count: self.batch_count.min(1) * BATCHES_MAX, ..self }
     }
 
-    /// The number of offsets that each partition with an offset jump skips.
+    /// The number of offsets that an offset jump skips in each affected partition.
     pub fn offsets(self) -> u64 {
         self.batch_count * u64::from(self.batch_offsets)
     }

@@ -1,4 +1,5 @@
-//! Memory for direct I/O, aligned to 4 KiB. A read or write owns its memory, so that the memory outlives the call.
+//! Memory for direct I/O, aligned to 4 KiB. A read or write owns its memory, so that the memory stays valid after the
+//! call returns.
 
 use std::alloc::{self, Layout};
 use std::mem::{ManuallyDrop, forget};
@@ -12,11 +13,12 @@ use glommio::io::{DmaBuffer, ReadResult};
 use crate::{IoBackend, backend};
 
 const ALIGNMENT_BYTES: usize = 4096;
-/// If a buffer's size is a multiple of this, its pages are mapped only on first use, because zeroing such a large
+/// If a buffer's size is a multiple of this, the buffer's pages are mapped only on first use. Zeroing such a large
 /// buffer up front would take milliseconds.
 const LAZY_BYTES: usize = 4 << 20;
 
-/// A byte buffer, a prefix of which can be written to a file. It must not be changed while a write is in flight.
+/// A byte buffer. A prefix of the buffer can be written to a file. The buffer must not be changed while a write is in
+/// flight.
 pub struct Buffer(BufferKind);
 
 enum BufferKind {
@@ -25,7 +27,8 @@ enum BufferKind {
 }
 
 impl Buffer {
-    /// Allocates `len` zeroed bytes, at least one. They come from the executor's registered memory until that runs out.
+    /// Allocates `len` zeroed bytes, but at least one byte. The bytes come from the executor's registered memory until
+    /// that memory runs out.
     pub fn new(len: usize) -> Self {
         // A buffer of this size is zeroed by discarding its pages. That must not be done to registered memory, whose
         // pages the kernel has pinned.
@@ -167,15 +170,15 @@ impl Drop for HeapBuffer {
     }
 }
 
-/// Zeroes newly allocated memory. Writing the zeros would also map every page, so the pages of a very large buffer are
-/// discarded instead, after which they read as zeros.
+/// Zeroes newly allocated memory. Writing the zeros would also map every page, so for a very large buffer, the pages
+/// are discarded instead. Discarded pages read as zeros.
 ///
 /// # Safety
 /// The caller must own these bytes exclusively. If `len` is a multiple of [`LAZY_BYTES`], they must not be registered
 /// with any ring.
 unsafe fn zero(start: *mut u8, len: usize) {
-    // SAFETY: the call fails unless `start` is page-aligned, in which case the range consists of whole pages that the
-    // caller owns. Discarded heap pages read as zeros.
+    // SAFETY: the call succeeds only if `start` is page-aligned. In that case the range consists of whole pages that
+    // the caller owns. Discarded heap pages read as zeros.
     let is_discarded = len.is_multiple_of(LAZY_BYTES)
         && unsafe { libc::madvise(start.cast(), len, libc::MADV_DONTNEED) } == 0;
     if !is_discarded {
@@ -196,7 +199,8 @@ struct GlommioBuffer {
 
 impl GlommioBuffer {
     fn new(mut full: DmaBuffer) -> Self {
-        // SAFETY: the buffer owns these bytes. `Buffer::new` takes no registered memory for a multiple of `LAZY_BYTES`.
+        // SAFETY: the buffer owns these bytes. `Buffer::new` never uses registered memory if the size is a multiple of
+        // `LAZY_BYTES`.
         unsafe { zero(full.as_mut_ptr(), full.len()) };
         Self { full: ManuallyDrop::new(full), aliases: Vec::new() }
     }
@@ -219,9 +223,9 @@ impl GlommioBuffer {
             }
         };
         let raw = Rc::into_raw(Rc::clone(alias)).cast::<DmaBuffer>();
-        // SAFETY: `ManuallyDrop` has its content's layout, and `from_raw` allows another type of
-        // the same size and alignment. This reference is never the last one: `aliases` keeps
-        // one until all others are gone, so no buffer is dropped through it.
+        // SAFETY: `ManuallyDrop` has the same layout as its content, and `from_raw` allows another type of the same
+        // size and alignment. This reference is never the last one: `aliases` keeps one until all others are gone, so
+        // no buffer is dropped through it.
         unsafe { Rc::from_raw(raw) }
     }
 }

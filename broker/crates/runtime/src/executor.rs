@@ -41,8 +41,9 @@ pub fn backend() -> IoBackend {
 pub struct ExecutorConfig {
     /// The core to which the thread is pinned, if any.
     pub core: Option<usize>,
-    /// Cores for the pool's threads. If empty, a pool used alongside io_uring is not pinned, and a pool that replaces
-    /// io_uring runs on the executor's core, as the kernel's io_uring workers do.
+    /// Cores for the pool's threads. If the list is empty, pinning depends on the backend. A pool that is used
+    /// alongside io_uring is not pinned. A pool that replaces io_uring runs on the executor's core, as the kernel's
+    /// io_uring workers do.
     pub pool_cores: Vec<usize>,
     /// Name of the pool's threads, as `top` shows it.
     pub pool_name: String,
@@ -67,7 +68,7 @@ impl Executor {
     /// Pins the calling thread, and creates its executor.
     ///
     /// # Errors
-    /// If the kernel refuses the core, a descriptor, or the locked memory of a ring.
+    /// If the kernel refuses to pin the thread, to open a descriptor, or to lock a ring's memory.
     pub fn new(backend: IoBackend, config: ExecutorConfig) -> io::Result<Self> {
         let spin = config.spin;
         let kind = match backend {
@@ -81,7 +82,7 @@ impl Executor {
     /// [`Reactor`].
     ///
     /// # Errors
-    /// If the kernel refuses a descriptor or a ring for the reactor. In that case `main` has not started.
+    /// If the kernel refuses to create a descriptor or a ring for the reactor. In that case `main` has not started.
     pub fn run<T>(self, main: impl Future<Output = T>) -> io::Result<T> {
         let main = Reactor::serve(self.spin, main);
         match &self.kind {
@@ -139,12 +140,13 @@ fn with_threads(config: ExecutorConfig) -> io::Result<LocalRuntime> {
     };
     tokio::runtime::Builder::new_current_thread()
         .enable_io()
-        // A call that the pool has completed runs before other tasks. A busy loop polls the epoll instance itself.
+        // When the pool completes a call, the task that is waiting for it runs before other tasks. A busy loop polls
+        // the epoll instance itself.
         .global_queue_interval(1)
         .event_interval(1024)
         // The pool starts a thread when all others are busy, so an fsync never queues behind reads.
         .max_blocking_threads(DISK_CALLS_MAX)
-        // Keep idle threads: tokio panics if the pool is empty and the host refuses a new thread.
+        // Keep idle threads: tokio panics if the pool is empty and the host refuses to create a new thread.
         .thread_keep_alive(Duration::MAX)
         .thread_name(config.pool_name)
         .on_thread_start(pin_pool_thread)

@@ -1,4 +1,5 @@
-//! Files with direct I/O. Both backends ask the kernel for the same operations, and return its counts and error numbers.
+//! Files with direct I/O. Both backends ask the kernel for the same operations, and return the kernel's counts and
+//! error numbers.
 
 use std::fs::File;
 use std::io;
@@ -18,8 +19,8 @@ use crate::buffer::{HeapBuffer, ReadKind, WriteKind};
 use crate::reactor::in_glommio;
 use crate::{IoBackend, Reactor, ReadBytes, WriteBytes, backend, io_error, spawn_blocking};
 
-/// Largest write on the reactor's ring: a small write group, or the zeros ahead of it. Larger writes gain more from
-/// glommio's registered buffers.
+/// The largest write that goes to the reactor's ring. Such a write is either a small write group or the zero-fill ahead
+/// of one. Larger writes gain more from glommio's registered buffers.
 pub const RING_WRITE_BYTES_MAX: usize = 128 << 10;
 
 /// How a file is opened. The default opens an existing file.
@@ -31,8 +32,7 @@ pub struct OpenMode {
     pub is_dsync: bool,
 }
 
-/// A file that is read and written bypassing the page cache, except on tmpfs. Positions and lengths are multiples of
-/// 4 KiB.
+/// A file whose reads and writes bypass the page cache, except on tmpfs. Positions and lengths are multiples of 4 KiB.
 ///
 /// A write or an fsync must be awaited to completion, because dropping its future does not cancel it.
 pub struct DirectFile(Kind);
@@ -151,7 +151,7 @@ impl DirectFile {
         }
     }
 
-    /// Calls `fdatasync`, which makes the writes that completed before this call durable.
+    /// Calls `fdatasync`. All writes that completed before this call become durable.
     pub async fn flush(&self) -> io::Result<()> {
         match &self.0 {
             Kind::IoUring(file) => {
@@ -186,7 +186,7 @@ impl DirectFile {
 impl AsFd for DirectFile {
     fn as_fd(&self) -> BorrowedFd<'_> {
         match &self.0 {
-            // SAFETY: the file keeps its descriptor open, and is borrowed as long as the result.
+            // SAFETY: the file keeps its descriptor open, and stays borrowed for as long as the result lives.
             Kind::IoUring(file) => unsafe { BorrowedFd::borrow_raw(file.as_raw_fd()) },
             Kind::Threads { file, .. } => file.as_fd(),
         }

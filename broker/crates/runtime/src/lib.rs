@@ -42,8 +42,8 @@ pub use timer::{Timer, sleep};
 /// Backoff after running out of descriptors or memory, so that some can be released in the meantime.
 pub const SHORTAGE_PAUSE: Duration = Duration::from_millis(50);
 
-/// Converts a glommio error. glommio's own conversion drops the errno, which distinguishes a full disk from a broken
-/// one.
+/// Converts a glommio error. glommio's own conversion drops the errno, but the errno is needed to distinguish a full
+/// disk from a broken one.
 fn io_error(error: glommio::GlommioError<()>) -> io::Error {
     error.raw_os_error().map_or_else(|| error.into(), io::Error::from_raw_os_error)
 }

@@ -33,8 +33,8 @@ impl Socket {
     /// Returns the next connection of a listening socket, and the peer's address if it is a TCP connection. Does not
     /// yield while connections are pending.
     ///
-    /// Unlike `getpeername`, this also returns the address of a peer that has already reset the connection, whose bytes
-    /// are still readable.
+    /// Unlike `getpeername`, this also returns the address of a peer that has already reset the connection. The bytes
+    /// that such a peer sent are still readable.
     pub async fn accept(&mut self) -> io::Result<(Self, Option<SocketAddr>)> {
         let accept = |listener: &OwnedFd| rustix::net::acceptfrom_with(listener, SOCKET_FLAGS);
         let (descriptor, peer) = poll_fn(|cx| self.poll_call(cx, accept)).await?;
@@ -66,7 +66,8 @@ impl Socket {
         Ok(socket)
     }
 
-    /// Reads as many bytes as are available and fit. Returns the number read, which is 0 at the end of the stream.
+    /// Reads the available bytes, up to the size of the buffer. Returns the number of bytes read, which is 0 at the end
+    /// of the stream.
     pub async fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         poll_fn(|cx| self.poll_read(cx, bytes)).await
     }

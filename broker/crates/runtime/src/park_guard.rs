@@ -1,8 +1,8 @@
-//! [`ParkGuard`] wakes glommio if it parks although a task is ready.
+//! [`ParkGuard`] wakes glommio if glommio parks while a task is ready.
 //!
-//! glommio polls its rings, and then runs the ready tasks unless its latency ring has a new completion. If that
-//! completion wakes no task, as with a canceled timer, glommio considers itself idle and parks. Sockets and timers
-//! belong to the reactor, so nothing else would wake glommio.
+//! glommio polls its rings, and then runs the ready tasks unless its latency ring has a new completion. Some
+//! completions, such as that of a canceled timer, do not wake any task. In that case glommio considers itself idle and
+//! parks. Sockets and timers belong to the reactor, so nothing else would wake glommio.
 
 use std::task::Context;
 use std::time::{Duration, Instant};
@@ -16,7 +16,8 @@ const TIMEOUTS: [Duration; 3] =
     [Duration::from_millis(10), Duration::from_millis(200), Duration::from_secs(4)];
 const RENEW_INTERVAL: Duration = Duration::from_millis(5);
 
-/// glommio timers that the loop keeps pushing into the future. They reach the kernel only when glommio parks.
+/// glommio timers that the loop keeps pushing into the future. They are submitted to the kernel only when glommio
+/// parks.
 #[derive(Default)]
 pub(crate) struct ParkGuard {
     /// The running timers. `None` before the first pass.

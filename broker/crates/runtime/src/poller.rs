@@ -1,4 +1,4 @@
-//! A thread's single edge-triggered epoll instance, which holds all its sockets and its timerfd.
+//! A thread's single edge-triggered epoll instance, which holds the thread's timerfd and all its sockets.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -33,7 +33,7 @@ impl Poller {
     }
 
     /// Watches a descriptor without reporting its events to the loop's callback. An event only interrupts the loop's
-    /// wait, and wakes the task set with [`Self::set_task`].
+    /// wait, and wakes the task that was registered with [`Self::set_task`].
     pub fn watch_own(&self, source: BorrowedFd<'_>, events: EventFlags) -> io::Result<()> {
         self.watch(source, !TOKEN_MAX | source.as_raw_fd() as u64, events)
     }
@@ -42,8 +42,8 @@ impl Poller {
         self.tasks.borrow_mut().insert(source.as_raw_fd(), task.clone());
     }
 
-    /// Removes a descriptor from the epoll instance. Closing the descriptor would not be enough, because it stays
-    /// registered while a duplicate is open.
+    /// Removes a descriptor from the epoll instance. Closing the descriptor would not be enough, because a descriptor
+    /// stays registered while a duplicate is open.
     pub fn forget(&self, source: BorrowedFd<'_>) {
         _ = epoll::delete(&self.epoll, source);
         self.tasks.borrow_mut().remove(&source.as_raw_fd());
@@ -53,8 +53,8 @@ impl Poller {
     pub fn take_events(&self, mut report: impl FnMut(u64, EventFlags)) {
         let mut events = [MaybeUninit::<libc::epoll_event>::uninit(); EVENTS_MAX];
         let epoll = self.epoll.as_raw_fd();
-        // Call libc instead of rustix, because a Cargo feature that the bench enables makes rustix call `epoll_pwait2`,
-        // which older sandboxes and emulators lack. SAFETY: the array has room for that many events.
+        // Call libc instead of rustix, because the bench enables a Cargo feature that makes rustix call `epoll_pwait2`.
+        // Older sandboxes and emulators lack that system call. SAFETY: the array has room for that many events.
         let count =
             unsafe { libc::epoll_wait(epoll, events.as_mut_ptr().cast(), EVENTS_MAX as i32, 0) };
         // After an error the events stay for the next pass.

@@ -1,6 +1,6 @@
-//! [`Reactor`] holds everything that a thread can wait for, and the single rule by which it waits.
+//! [`Reactor`] holds everything that a thread can wait for. A single rule determines how the thread waits.
 //!
-//! glommio takes about eight system calls to park and wake up, so the rule depends on whether glommio has a call in
+//! glommio needs about eight system calls to park and wake up, so the rule depends on whether glommio has a call in
 //! flight: a read, a large write, or work for its thread pool.
 //!
 //! | | the loop waits |
@@ -70,8 +70,8 @@ impl Reactor {
         let result = Scheduler::observe(std::pin::pin!(main)).await;
 
         if let Some(reactor) = CURRENT.take().and_then(Rc::into_inner) {
-            // Dropping the wakers cancels the tasks that are still waiting. glommio drops those tasks while the signal
-            // closes.
+            // Dropping the wakers cancels the tasks that are still waiting. glommio drops those tasks while the
+            // completion signal is being closed.
             drop((reactor.poller, reactor.timers, reactor.scheduler));
             if let Backend::IoUring { signal, .. } = reactor.backend {
                 signal.close().await;
@@ -124,8 +124,8 @@ impl Reactor {
         CURRENT.with_borrow(Option::clone)
     }
 
-    /// Reports these events of `source` under `token` until `source` is closed. Events are edge-triggered, but if
-    /// `source` is already ready, that is reported too. The token is at most [`TOKEN_MAX`].
+    /// Watches `source` for these events until it is closed, and reports them under `token`. Events are edge-triggered,
+    /// but if `source` is already ready, that is reported too. The token is at most [`TOKEN_MAX`].
     pub fn watch(&self, source: BorrowedFd<'_>, token: u64, events: EventFlags) -> io::Result<()> {
         assert!(token <= TOKEN_MAX);
         self.poller.watch(source, token, events)
@@ -149,8 +149,8 @@ impl Reactor {
         self.ring().is_some_and(Ring::has_completions)
     }
 
-    /// Reports the events of watched descriptors. Wakes the tasks whose socket or timer is ready, and one task that has
-    /// yielded.
+    /// Reports the events of watched descriptors. Wakes the tasks whose socket or timer is ready. Also wakes one of the
+    /// tasks that have yielded.
     pub fn take_events(&self, report: impl FnMut(u64, EventFlags)) {
         // The ring's poll completes when the epoll instance has an event. While the poll is still armed, there are no
         // events to take.
@@ -194,8 +194,8 @@ impl Reactor {
         }
     }
 
-    /// Like [`Self::poll`], but sleeps until there is an event, a completion or a timer, or until `deadline`. May return
-    /// early. [`Self::run_tasks`] must just have returned true.
+    /// Like [`Self::poll`], but sleeps until there is an event, a completion or a timer, or until `deadline`. May
+    /// return early. Call this only right after [`Self::run_tasks`] has returned true.
     pub async fn wait(&self, deadline: Option<Instant>) {
         if !self.timers.set_alarm(deadline) {
             return self.poll().await;
@@ -208,8 +208,8 @@ impl Reactor {
             Backend::IoUring { ring, signal, .. } => {
                 ring.arm_poll(self.poller.as_fd());
                 self.submit();
-                // Unsubmitted entries and completions that have already arrived would not trigger the signal again, so
-                // raise it here to keep the loop from sleeping.
+                // Neither unsubmitted entries nor already posted completions would trigger the signal again, so raise
+                // the signal here to keep the loop from sleeping.
                 if ring.has_unsubmitted() || ring.has_completions() {
                     signal.raise();
                 }
@@ -250,7 +250,8 @@ impl Reactor {
     }
 }
 
-/// Awaits a glommio call. Every such call must go through here, or the loop would sleep without seeing it complete.
+/// Awaits a glommio call. Every such call must go through here, or the loop would sleep without noticing the call's
+/// completion.
 pub(crate) async fn in_glommio<T>(call: impl Future<Output = T>) -> T {
     struct InFlight(Rc<Reactor>);
 

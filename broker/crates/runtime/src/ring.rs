@@ -1,5 +1,5 @@
-//! The io_uring of a [`Reactor`](crate::Reactor). It carries the small writes and fsyncs of all files, and one poll on
-//! the epoll instance, so a single system call submits all of them and waits for any.
+//! The io_uring of a [`Reactor`](crate::Reactor). It carries the small writes and fsyncs of all files, as well as one
+//! poll on the epoll instance. So a single system call submits all of these, and waits for any of them to complete.
 
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -23,7 +23,7 @@ use crate::scheduler::yield_to_loop;
 const ENTRIES: u32 = (DISK_CALLS_MAX as u32 + 1).next_power_of_two();
 /// Identifies the completion of the poll. An operation is identified by the index of its slot.
 const POLL: u64 = u64::MAX;
-/// How long the whole thread sleeps after the kernel had no memory for a request.
+/// How long the whole thread sleeps when the kernel has no memory for a request.
 const RETRY_PAUSE: Duration = Duration::from_millis(1);
 
 pub(crate) struct Ring {
@@ -55,7 +55,8 @@ impl Ring {
     /// Queues an operation for the next submission, and awaits its result. Waits for space if the ring is full.
     ///
     /// # Safety
-    /// The operation's memory must stay valid until this returns, or forever if the future is dropped first.
+    /// The operation's memory must stay valid until this returns, or forever if the future is dropped before
+    /// completion.
     pub async unsafe fn execute(&self, operation: squeue::Entry) -> io::Result<usize> {
         let index = loop {
             let free = self.slots.borrow().iter().position(|slot| matches!(slot, Slot::Free));
@@ -80,7 +81,7 @@ impl Ring {
         usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result))
     }
 
-    /// Queues a poll that completes as soon as `epoll` has an event, unless the previous poll is still armed.
+    /// If the previous poll is no longer armed, queues a new one. The poll completes as soon as `epoll` has an event.
     pub fn arm_poll(&self, epoll: BorrowedFd<'_>) {
         if !self.is_poll_armed.replace(true) {
             let poll = opcode::PollAdd::new(Fd(epoll.as_raw_fd()), libc::POLLIN as u32);
@@ -128,7 +129,8 @@ impl Ring {
     /// Entries that the kernel does not accept stay queued for the next call.
     ///
     /// # Panics
-    /// If the kernel will never accept them. They cannot be withdrawn, so it is not possible to fail them instead.
+    /// If the kernel will never accept them. Queued entries cannot be withdrawn, so returning an error for them is not
+    /// an option.
     fn enter(&self, completions_min: u32) {
         let mut ring = self.ring.borrow_mut();
         let queued = ring.submission().len() as u32;
@@ -138,7 +140,7 @@ impl Ring {
         let is_idle = self.slots.borrow().iter().all(|slot| matches!(slot, Slot::Free));
         flags.set(EnterFlags::NO_IOWAIT, is_idle && ring.params().is_feature_no_iowait());
 
-        // SAFETY: the call gets no pointer, and the callers of `push` keep the memory of the entries valid.
+        // SAFETY: no pointer is passed to the call, and the callers of `push` keep the memory of the entries valid.
         let entered = unsafe {
             ring.submitter().enter::<libc::sigset_t>(queued, completions_min, flags.bits(), None)
         };
@@ -166,13 +168,13 @@ impl Ring {
     }
 }
 
-/// An eventfd that counts the completions of a [`Ring`]. glommio reads it, and so can wait for that ring and its own at
-/// the same time.
+/// An eventfd that counts the completions of a [`Ring`]. glommio reads the eventfd, and can thus wait for that ring and
+/// for glommio's own rings at the same time.
 pub(crate) struct CompletionSignal {
     eventfd: OwnedFd,
     reader: Rc<BufferedFile>,
-    /// The pending read of the eventfd. It stays in flight when something else ends the wait, because canceling it
-    /// would cost system calls.
+    /// The pending read of the eventfd. The read stays in flight when something else ends the wait, because canceling
+    /// the read would cost system calls.
     read: RefCell<Option<BoxedLocal<()>>>,
 }
 
@@ -205,7 +207,8 @@ impl CompletionSignal {
         Poll::Ready(())
     }
 
-    /// Ends the read in flight, and closes the reader. glommio would leak a reader that is dropped while it shuts down.
+    /// Ends the read in flight, and closes the reader. If the reader were simply dropped during glommio's shutdown,
+    /// glommio would leak it.
     pub async fn close(self) {
         self.raise();
         poll_fn(|cx| self.poll(cx)).await;

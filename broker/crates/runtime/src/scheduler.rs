@@ -1,7 +1,7 @@
 //! How the loop and a thread's other tasks yield to each other.
 //!
 //! Neither executor exposes whether a task is ready, but both run tasks in the order in which they were woken. So if
-//! the loop yields and is the next task to run, no other task is ready.
+//! the loop yields and is then the first task to run, the other tasks were all waiting.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -24,9 +24,9 @@ const YIELDS_MAX: u32 = 4;
 pub(crate) struct Scheduler {
     /// Polls of all tasks so far, the loop included.
     polls: Cell<u64>,
-    /// The loop's waker, while the loop lets the executor park.
+    /// The loop's waker. Set while the loop is sleeping so that the executor can park.
     sleeping_loop: Cell<Option<Waker>>,
-    /// Tasks with work left. One resumes in each pass.
+    /// Tasks that have yielded with work left. Each pass resumes one of them.
     yielded: RefCell<VecDeque<Waker>>,
     /// End of the quantum that the tasks share in this pass. `None` until a task starts the quantum.
     quantum_end: Cell<Option<Instant>>,
@@ -79,7 +79,7 @@ impl Scheduler {
         .await;
     }
 
-    /// Starts this pass's quantum if no task has done so. Returns whether it is used up.
+    /// Starts this pass's quantum, unless a task has already started it. Returns whether the quantum is used up.
     fn is_quantum_over(&self) -> bool {
         let now = Instant::now();
         let end = self.quantum_end.get().unwrap_or(now + QUANTUM);

@@ -21,7 +21,7 @@ enum Handle<T> {
     Threads(tokio::task::JoinHandle<T>),
 }
 
-/// Starts a task on the calling thread's executor. glommio may poll the task within this call, and tokio never does.
+/// Starts a task on the calling thread's executor. glommio may poll the task within this call, but tokio never does.
 pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
     // Boxed, so that the code of both executors is not monomorphized for each future type.
     let future = Scheduler::observe(future.boxed_local());
@@ -32,8 +32,8 @@ pub fn spawn<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
 }
 
 impl<T> Task<T> {
-    /// Cancels the task, and waits until its future is dropped. The loop must have ended already, because it would not
-    /// notice the cancellation.
+    /// Cancels the task, and waits until its future is dropped. The loop must have ended already, because a running
+    /// loop would not notice the cancellation.
     pub async fn cancel(self) {
         match self.0 {
             Handle::IoUring(handle) => {
@@ -67,7 +67,7 @@ thread_local! {
 }
 
 /// tokio would catch a task's panic and keep running the other tasks, even though an assertion about their shared state
-/// has just failed. With this wrapper no task is polled again, and the main future panics.
+/// has just failed. This wrapper instead stops all polling of tasks, and makes the main future panic.
 fn report_panic<T>(mut task: impl Future<Output = T> + Unpin) -> impl Future<Output = T> {
     poll_fn(move |cx| {
         if PANIC.with_borrow(Option::is_some) {

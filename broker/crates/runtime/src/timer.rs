@@ -87,7 +87,8 @@ impl Timers {
         }
     }
 
-    /// Sets the alarm to fire no later than the next timer and `deadline`. Returns false if one of them is already due.
+    /// Sets the alarm to fire in time for both the next timer and `deadline`. Returns false if one of them is already
+    /// due.
     pub fn set_alarm(&self, deadline: Option<Instant>) -> bool {
         let next_timer = self.tasks.borrow().first_key_value().map(|(key, _)| key.deadline);
         let Some(earliest) = next_timer.into_iter().chain(deadline).min() else { return true };

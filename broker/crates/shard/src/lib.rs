@@ -17,8 +17,8 @@
 //!
 //! State belongs to **owners**: `Links`, `Lanes`, `Fetches`, `Controller` and the other fields of `ShardState`. Each
 //! has private fields and its own methods. Work that needs several owners is done by a **handler** that borrows just
-//! these, such as `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects, configuration,
-//! metadata, counters.
+//! those owners, such as `ProduceHandler`. Owners and handlers get the `Cx` of the step: time, memory, effects,
+//! configuration, metadata, counters.
 //!
 //! A folder imports only from the folders below it in this table. A test enforces this.
 //!
@@ -37,7 +37,7 @@
 //!
 //! Invariants:
 //! - A step is short (I25). Backlogs share one slice in an `Event::Turn`, and costly batches are offloaded.
-//! - An ordinary step visits only the lanes that it has changed, or that have work left.
+//! - An ordinary step visits only the lanes that it has changed, and the lanes that have work left.
 //! - Every request is answered as long as its connection lives, except produce requests of level `none`.
 
 #![forbid(unsafe_code)]
@@ -149,7 +149,7 @@ impl Shard {
         lane.is_replicated().then(|| lane.log().readable_end())
     }
 
-    /// Whether no lane here has known damage that could hide acknowledged entries.
+    /// True if every lane here is free of known damage that could hide acknowledged entries.
     pub fn are_logs_intact(&self) -> bool {
         self.state.lanes().iter().all(|lane| lane.log().unreadable_end().is_none())
     }
@@ -162,7 +162,7 @@ impl Shard {
         data.map(|lane| (lane.id(), lane.log().commit_index()))
     }
 
-    /// Whether no request is in flight.
+    /// True if no request is in flight.
     pub fn is_idle(&self) -> bool {
         self.state.is_idle() && self.held_bytes() == self.state.bucket_bytes()
     }

@@ -36,7 +36,7 @@ const PAGE_RECORDS: usize = 50;
 const STEP_TIME: Duration = Duration::from_millis(500);
 /// Combined read rate of all scans. Serving it takes a few percent of a shard's time.
 const BYTES_PER_SECOND: f64 = (48 << 20) as f64;
-/// After being idle, scans may read this much time's worth of bytes in one burst.
+/// After an idle period, scans may read in one burst as many bytes as the rate allows in this time.
 const BURST: Duration = Duration::from_millis(100);
 /// Longer values, keys and headers are truncated, so that a response stays within a few MiB.
 const VALUE_BYTES_MAX: usize = 32 << 10;
@@ -89,7 +89,7 @@ pub struct ScanStep {
     held_back: u64,
     failed_partitions: usize,
     problems: Vec<String>,
-    /// Matches that a tail omitted because they arrived too fast.
+    /// Number of matches that a tail omitted because they arrived too fast.
     omitted: usize,
     /// Whether a tail has fallen behind and skipped to the end.
     has_jumped: bool,
@@ -203,12 +203,12 @@ impl Filter {
     }
 }
 
-/// Rate limiter for all scans. Holds the time at which the bytes read so far will have been paid for.
+/// Rate limiter for all scans. Holds the time at which the rate limit will have caught up with the bytes read so far.
 #[derive(Default)]
 struct Throttle(Mutex<Option<Instant>>);
 
 impl Throttle {
-    /// Sleeps until these bytes are paid for.
+    /// Sleeps until the rate limit allows for these bytes.
     fn spend(&self, bytes: usize) {
         let now = Instant::now();
         let mut paid_at = lock(&self.0);
@@ -224,8 +224,8 @@ impl Throttle {
     }
 }
 
-/// Creates a consumer that makes small fetches. Small fetches keep a shard's steps short, and limit how much data is
-/// needlessly fetched past the end of a read.
+/// Creates a consumer that makes small fetches. Small fetches keep a shard's steps short, and waste less data when a
+/// fetch extends past the end of a read.
 fn consumer(client: &Client, wait_ms_max: u32) -> Consumer {
     client.consumer_with(
         ConsumerConfig::default()

@@ -1,10 +1,10 @@
 //! Finds the matching records of several partitions in append time order, either forward from a position or backward
 //! from the end. Browsing is a search that every record matches.
 //!
-//! The search merges sorted lists, one per partition. When a partition is next in time, its list is filled by reading a
-//! window of offsets. The partitions therefore advance together, and the search stops as soon as a page is full. The
-//! lists hold only offsets, and the records of a page are read again, which bounds memory use for any number of
-//! partitions.
+//! The search merges sorted lists, one per partition. When a partition comes next in time order, the search reads a
+//! window of offsets to fill that partition's list. The partitions therefore advance together, and the search stops as
+//! soon as a page is full. To bound memory use for any number of partitions, the lists hold only offsets, and the
+//! search rereads the records for each page.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};
@@ -19,9 +19,9 @@ use crate::admin_port::http::{HttpError, Result};
 
 /// Target size of a window. A step cannot end within a window.
 const WINDOW_BYTES: u64 = 4 << 20;
-/// A window spans at most this many times as many offsets as the previous one.
+/// Maximum factor by which the number of offsets grows from one window to the next.
 const WINDOW_GROWTH: u64 = 4;
-/// A window with larger records than expected is abandoned at this size.
+/// If a window's records are larger than expected, the search abandons the window at this size.
 const WINDOW_BYTES_MAX: u64 = 4 * WINDOW_BYTES;
 /// Timeout for a read. Aborted records do not count toward the byte limit, so only this timeout bounds a window full of
 /// aborted records.
@@ -204,8 +204,8 @@ impl Search {
     }
 }
 
-/// Both functions read the next window of a partition that has no matches left, and return the size of the window's
-/// records in bytes.
+/// Both functions read a partition's next window once its list of matches is empty. They return the size of the
+/// window's records in bytes.
 impl Cursor {
     fn read_forward(
         &mut self,
@@ -279,7 +279,7 @@ impl Cursor {
     }
 }
 
-/// Estimates how many offsets add up to [`WINDOW_BYTES`], based on the previous window.
+/// Estimates from the previous window how many offsets hold [`WINDOW_BYTES`] of records.
 fn next_window_len(len: u64, bytes: u64) -> u64 {
     (len.saturating_mul(WINDOW_BYTES) / bytes.max(1)).clamp(1, len.saturating_mul(WINDOW_GROWTH))
 }
@@ -293,8 +293,8 @@ fn size(record: &FetchedRecord<'_>) -> u64 {
 }
 
 impl Source<'_> {
-    /// Visits the committed records at these offsets, which are below the last stable offset. Returns the first
-    /// remaining offset: the one at which `visit` stopped or the time ran out.
+    /// Visits the committed records at these offsets, which must be below the last stable offset. Returns the first
+    /// remaining offset, which is where the read stood when `visit` stopped it or the time ran out.
     fn read(
         &self,
         partition: u32,

@@ -12,7 +12,7 @@ use crate::admin_port::clients::{Clients, OpenClient};
 use crate::admin_port::lock;
 use crate::admin_port::viewer::Viewer;
 
-/// Maximum number of stored scans. A new scan beyond it evicts the scan that has been idle longest.
+/// Maximum number of stored scans. At this limit, a new scan evicts the scan that has been idle longest.
 const SCANS_MAX: usize = 32;
 /// Keeps one user from evicting the scans of all other users. Without a cluster key, all visitors count as one user.
 const SCANS_PER_USER_MAX: usize = 8;

@@ -11,8 +11,9 @@ use crate::admin_port::http::HttpError;
 
 /// Maximum number of records in one response. Equals `TAIL_RECORDS_MAX` of `records.js`.
 const RECORDS_MAX: usize = 200;
-/// A topic may grow faster than a scan can read. A tail skips to the end after this many consecutive steps have ended
-/// on a batch that is at least [`BEHIND_MS`] old. A single such step may just be due to a long transaction.
+/// A topic may grow faster than a scan can read. If this many consecutive steps each end on a batch that is at least
+/// [`BEHIND_MS`] old, the tail skips to the end. One such step is not enough, because a long transaction could have
+/// caused it.
 const STEPS_BEHIND_MAX: u32 = 6;
 const BEHIND_MS: i64 = 3_000;
 

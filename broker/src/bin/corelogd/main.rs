@@ -54,8 +54,8 @@ Exit codes:
 /// The Corelog broker.
 ///
 /// Without a command, it runs one broker in the foreground, and logs to stderr. By default it serves Corelog clients on
-/// 127.0.0.1:7420, Kafka clients on 127.0.0.1:9092, and the web console and metrics on 127.0.0.1:9420. Addresses other
-/// than loopback need a cluster key, which `corelogd init` writes.
+/// 127.0.0.1:7420, Kafka clients on 127.0.0.1:9092, and the web console and metrics on 127.0.0.1:9420. To listen on
+/// addresses other than loopback, it needs a cluster key, which `corelogd init` writes.
 #[derive(Parser)]
 #[command(name = "corelogd", version, args_conflicts_with_subcommands = true)]
 #[command(after_long_help = AFTER_HELP)]
@@ -80,46 +80,47 @@ struct Arguments {
     /// Address for Kafka clients, "off", or "auto" (port 9092 if --listen has its default). Overrides the file.
     #[arg(long, value_name = "HOST:PORT", value_parser = resolve_listen)]
     kafka_listen: Option<Listen>,
-    /// Address advertised to Kafka clients, for example for use outside a container. Overrides the file.
+    /// Address advertised to Kafka clients, such as clients outside the broker's container. Overrides the file.
     #[arg(long, value_name = "HOST[:PORT]")]
     kafka_advertise: Option<String>,
     /// Whether Kafka clients see one node per broker ("brokers") or per shard ("shards"), each with its own port.
     /// Overrides the file.
     #[arg(long, value_name = "LAYOUT", value_parser = node_layout)]
     kafka_nodes: Option<NodeLayout>,
-    /// Runs a cluster of this many brokers in one process, to try Corelog out. They use `listen` and the ports above
-    /// it, and keep their data in subdirectories of the first data directory.
+    /// Runs a cluster of this many brokers in one process, to try Corelog out. The brokers use the port in `listen` and
+    /// the ports above it, and keep their data in subdirectories of the first data directory.
     #[arg(long, value_name = "BROKERS")]
     local_cluster: Option<usize>,
     /// Secures the local cluster. The first startup writes cluster.key and admin.profile into the data directory.
     #[arg(long, requires = "local_cluster", conflicts_with = "insecure")]
     secure: bool,
-    /// Lets a broker without a cluster key listen on addresses other than loopback. Anyone who can reach it can read
-    /// and delete everything.
+    /// Lets a broker without a cluster key listen on addresses other than loopback. Anyone who can reach the broker can
+    /// read and delete everything.
     #[arg(long)]
     insecure: bool,
-    /// Starts a cluster member that has moved to different disks or a different address. Pass it for one startup only.
+    /// Starts a cluster member that has moved to different disks or a different address. Pass this option for one
+    /// startup only.
     ///
-    /// Do not use it for backups: `corelogd recover` restores those. The cluster rejects the broker if it is still
-    /// running at its old location, or if these files are outdated.
+    /// To restore a backup, use `corelogd recover` instead. The cluster rejects the broker if it is still running at
+    /// its old location, or if these files are outdated.
     #[arg(long)]
     moved: bool,
     /// Starts despite missing, empty or outdated files. Records that no other broker has are lost, and a replicated
-    /// lane reuses their offsets for new records. Pass it for one startup only.
+    /// lane reuses their offsets for new records. Pass this option for one startup only.
     #[arg(long)]
     accept_lost_files: bool,
-    /// With --accept-lost-files: starts even though a restore point in the bucket may contain those records.
+    /// With --accept-lost-files: starts even though a restore point in the bucket may contain the lost records.
     #[arg(long, requires = "accept_lost_files")]
     ignore_bucket: bool,
-    /// Starts without the disk of this number, even if an empty directory has replaced it or it held the metadata. The
-    /// startup error gives the number. This option discards no records.
+    /// Starts without the disk with this number, even if that disk held the metadata or was replaced by an empty
+    /// directory. The startup error shows the number. This option discards no records.
     #[arg(long, value_name = "NUMBER")]
     lost_disk: Vec<u8>,
     /// For application tests: accepts data directories on tmpfs, where acknowledged records are not durable. Defaults
     /// to one shard and small segments.
     #[arg(long)]
     volatile: bool,
-    /// Validates the configuration, including against this process's cores and cgroup, and exits.
+    /// Validates the configuration, checks it against this process's cores and cgroup, and exits.
     #[arg(long)]
     check_config: bool,
     /// Prints the documented configuration with all defaults, and exits.
@@ -232,7 +233,8 @@ fn reload_keys<'a>(brokers: impl IntoIterator<Item = &'a Broker>) {
     }
 }
 
-/// Drops two harmless glommio messages, and all messages from the bucket client, which reports every retry with URLs.
+/// Drops two harmless glommio messages. Also drops all messages from the bucket client, because that client logs every
+/// retry with its URL.
 struct HideLibraryNoise;
 
 const GLOMMIO_NOISE: [&str; 2] = [
@@ -302,8 +304,8 @@ fn node_layout(text: &str) -> Result<NodeLayout, &'static str> {
     }
 }
 
-/// Describes where Kafka clients are served, in the form of their `bootstrap.servers`. Returns `None` if the broker
-/// does not serve Kafka clients.
+/// Lists the addresses for Kafka clients, in the format of `bootstrap.servers`. Returns `None` if the broker does not
+/// serve Kafka clients.
 fn kafka_line(addresses: &[SocketAddr]) -> Option<String> {
     let addresses: Vec<String> = addresses.iter().map(SocketAddr::to_string).collect();
     (!addresses.is_empty()).then(|| format!("Kafka clients are served on {}.", addresses.join(",")))

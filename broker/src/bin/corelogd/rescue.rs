@@ -16,7 +16,7 @@ pub struct RecoverArguments {
     /// All data directories of the brokers on this host.
     #[arg(required = true, value_name = "DIRECTORY")]
     directories: Vec<PathBuf>,
-    /// Only writes a survey for each broker into this folder: a small file that lists what the broker has.
+    /// Only writes each broker's survey into this folder. A survey is a small file that lists what the broker stores.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["surveys", "yes", "dry_run"])]
     write_survey: Option<PathBuf>,
     /// The surveys of all brokers in the new cluster, including those on this host.
@@ -28,8 +28,8 @@ pub struct RecoverArguments {
     /// Only shows what the new cluster would contain and what would be missing.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Accepts the loss of missing files, and of any of a broker's directories that are not listed, including their
-    /// lanes.
+    /// Accepts the loss of missing files. If one of a broker's directories is not listed, also accepts the loss of that
+    /// directory and its lanes.
     #[arg(long)]
     accept_lost_files: bool,
     /// Continues even if the cluster's bucket has more data than these directories, or cannot be read.

@@ -30,8 +30,8 @@ pub struct RestoreArguments {
     /// Only lists the restore points.
     #[arg(long, conflicts_with_all = ["data", "point", "read_only", "take_over"])]
     list: bool,
-    /// A restore point id, or a UTC time such as 2026-05-01T14:00:00Z for the last restore point up to that time.
-    /// Default: the newest.
+    /// A restore point id, or a UTC time such as 2026-05-01T14:00:00Z. A time selects the last restore point up to that
+    /// time. Default: the newest.
     #[arg(long, value_name = "ID|TIME", value_parser = parse_point)]
     point: Option<PointChoice>,
     /// Restores for a drill, or to get a topic back. The new broker never writes to the bucket, and the bucket's owner
@@ -41,11 +41,11 @@ pub struct RestoreArguments {
     /// Chooses the last restore point that contains this topic, and lifts the topic's retention limits.
     #[arg(long, value_name = "NAME", requires = "read_only")]
     topic: Option<String>,
-    /// Makes the new broker take ownership of the bucket, for disaster recovery. A cluster that still uses the bucket
-    /// loses it permanently.
+    /// Makes the new broker take ownership of the bucket, for disaster recovery. If another cluster still uses the
+    /// bucket, that cluster permanently loses ownership.
     #[arg(long, conflicts_with = "read_only")]
     take_over: bool,
-    /// Restores everything that is intact from the newest usable restore point, and lists the rest.
+    /// Uses the newest usable restore point, restores everything that is intact, and lists the rest.
     #[arg(long)]
     accept_lost_objects: bool,
     /// Reuses the offsets of lost records for new ones. Consumers that track their own position will then skip records.
@@ -159,7 +159,7 @@ fn report(restored: &Restored, only: Option<&str>) -> String {
     lines.join("\n")
 }
 
-/// Describes the changes made by a restore or a recovery that affect the old cluster's clients.
+/// Describes how a restore or a recovery affects the old cluster's clients.
 pub fn mending_report(mended: Mended, jumps: OffsetJumps) -> String {
     let Mended { fenced_ids, open_transactions, offsets_cut_back } = mended;
     let offsets = match jumps.offsets() {

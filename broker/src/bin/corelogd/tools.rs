@@ -21,7 +21,7 @@ pub enum Tool {
         #[arg(value_name = "HOST", required_unless_present = "config")]
         hosts: Vec<String>,
         /// Secures an existing cluster instead: writes a key next to this configuration file, and adds the key's path
-        /// to the file. Creates the file if the broker has none yet.
+        /// to the file. Creates the configuration file if the broker has none yet.
         #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "folder"])]
         config: Option<PathBuf>,
         /// Folder for the files that each broker needs.
@@ -34,7 +34,7 @@ pub enum Tool {
     /// Performs the next of three steps that replace the CA in a cluster key: trust a new CA, sign with it, drop the
     /// old one.
     ///
-    /// After each step, copy the key to all brokers. They do not need a restart.
+    /// After each step, copy the key to all brokers. The brokers do not need a restart.
     RotateKey {
         /// The cluster key file.
         #[arg(value_name = "KEY")]
@@ -51,7 +51,7 @@ pub enum Tool {
     ///
     /// Changes nothing. The exit code is 1 if data is damaged.
     Inspect {
-        /// Data directories of one broker. Topic names are stored in its first directory.
+        /// Data directories of one broker. Topic names are stored in the broker's first directory.
         #[arg(required = true, value_name = "DIRECTORY")]
         directories: Vec<PathBuf>,
         /// Writes the records of this topic to stdout instead, in the format that `corelog produce --format json`
@@ -59,7 +59,7 @@ pub enum Tool {
         #[arg(long, value_name = "TOPIC")]
         export: Option<String>,
     },
-    /// Writes the files that new brokers need to join this one, and prints which commands to run where.
+    /// Writes the files that new brokers need to join this broker, and prints which commands to run where.
     ///
     /// Run it on this broker's host. It starts nothing, and adds the new brokers to this broker's configuration.
     AddBrokers {
@@ -75,7 +75,7 @@ pub enum Tool {
         /// Address at which the new brokers reach this broker, if this broker is not in a cluster yet.
         #[arg(long, value_name = "HOST[:PORT]")]
         address: Option<String>,
-        /// Output folder, which gets a subfolder for each new broker.
+        /// Output folder. A subfolder is created in it for each new broker.
         #[arg(long, default_value = "", hide_default_value = true, value_parser = |text: &str| text.parse::<PathBuf>())]
         folder: PathBuf,
         /// Shows the steps, without writing anything.

@@ -20,7 +20,8 @@ input! {
     /// Attach a bucket for tiered storage, or change its settings. All records are uploaded, and old ones are then
     /// evicted from local disks.
     ///
-    /// Each broker takes the credentials from its own environment, and verifies that it can write, read and delete.
+    /// Each broker takes the credentials from its own environment, and verifies that it can write, read and delete
+    /// objects.
     pub struct AttachBucket {
         /// s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER, or file:///PATH for a directory that all
         /// brokers can access.
@@ -34,8 +35,8 @@ input! {
         /// How long restore points are kept. Default: unchanged, or 2d.
         #[arg(long, value_name = "TIME")]
         pub keep_points: Option<Span>,
-        /// Claim the bucket even if objects are missing, or another copy of this cluster owns it. From then on, the
-        /// other cluster can only read the bucket.
+        /// Claim the bucket even if objects are missing, or if another copy of this cluster owns the bucket. From then
+        /// on, the other cluster can only read the bucket.
         #[arg(long)]
         #[serde(default)]
         pub take_over: bool,

@@ -1,5 +1,5 @@
 //! Tiered storage operations. Each one records a request in the metadata, and then polls the status until the
-//! controller has done the work, so the work continues even if the command is interrupted.
+//! controller has done the work. The work therefore continues even if the command is interrupted.
 
 mod attach;
 mod status;
@@ -88,7 +88,7 @@ impl Change for HoldBucket {
 }
 
 input! {
-    /// Read every object that readers and restore points need, and repair the damage. This downloads the whole bucket.
+    /// Read all objects needed by readers and restore points, and repair any damage. This downloads the whole bucket.
     pub struct VerifyBucket {
         /// Search only for the records that are known to be lost, and accept the loss of those that are still
         /// unreadable.
@@ -139,7 +139,7 @@ impl Operation for VerifyBucket {
 }
 
 impl VerifyBucket {
-    /// Waits until the cluster has repaired all that it can, after the request with this version.
+    /// Waits until the cluster has acted on the request with this version, and has repaired all that it can.
     fn await_repair(&self, session: &Session, version: u64) -> Result<BucketStatusReply> {
         let wait = Wait { work: "the search for other copies", version, time_max: self.wait };
         let status = wait_until(session, wait, |status| {
@@ -217,7 +217,7 @@ fn verification_progress(status: &BucketStatusReply) -> String {
     with_cause(progress, [&activity.inspection_failure])
 }
 
-/// Appends the first failure that is not empty.
+/// Appends the first non-empty failure message.
 fn with_cause<const N: usize>(progress: String, failures: [&String; N]) -> String {
     match failures.into_iter().find(|failure| !failure.is_empty()) {
         Some(cause) => format!("{progress}; {cause}"),
@@ -239,7 +239,7 @@ fn apply(session: &Session, action: BucketAction) -> Result<Bucket> {
     Ok(Bucket::of(&status))
 }
 
-/// Waits until the cluster has claimed the bucket, or has failed to.
+/// Waits until the cluster's attempt to claim the bucket has succeeded or failed.
 fn wait_for_claim(
     session: &Session,
     version: u64,
@@ -260,7 +260,8 @@ struct Wait {
     time_max: Option<Span>,
 }
 
-/// Returns the first status for which `pending` returns no progress message. Each new progress message is displayed.
+/// Polls the status until `pending` returns no progress message, and then returns that status. Displays each new
+/// progress message.
 fn wait_until(
     session: &Session,
     wait: Wait,

@@ -54,11 +54,11 @@ results! {
     struct BucketFigures(activity: &BucketActivity) {
         /// Estimate of the bytes that are not uploaded yet.
         backlog_bytes: u64 = activity.backlog_bytes,
-        /// Size of the records of topics with the policy `delete`.
+        /// Size of the records in topics that use the `delete` policy.
         history_bytes: u64 = activity.history_bytes,
         /// Size of compacted topics, queues and group state. This data also stays on local disks.
         backup_bytes: u64 = activity.backup_bytes,
-        /// Number of partitions that have records that exist only in the bucket.
+        /// Number of partitions in which some records exist only in the bucket.
         evicted_partitions: u32 = activity.evicted_partitions,
         /// Number of lanes that are missing from these statistics, because no leader has reported them.
         lanes_unknown: u32 = activity.lanes_unknown,
@@ -193,8 +193,8 @@ fn problems(status: &BucketStatusReply) -> Vec<String> {
     if let Some(activity) = &status.activity {
         let mut failures =
             vec![&activity.read_failure, &activity.upload_failure, &activity.inspection_failure];
-        // Report a failure only if the newest restore point is missing or more than two intervals old. A single attempt
-        // may be invalid, and is then retried immediately.
+        // Report a failure only if the newest restore point is missing or more than two intervals old. A single failure
+        // is not worth reporting, because an invalid attempt is retried immediately.
         if status.point_age_ms().is_none_or(|age_ms| age_ms / 2 > status.point_interval_ms) {
             failures.push(&activity.point_failure);
         }

@@ -17,7 +17,7 @@ const COUNT_TIME_MAX: Duration = Duration::from_secs(60);
 input! {
     /// List the topics by their size in the bucket, largest first. The figures are up to a minute old.
     ///
-    /// Deleted topics, and objects that only older restore points need, are not counted.
+    /// The sizes exclude deleted topics, and objects that are needed only by older restore points.
     pub struct ListBucketTopics {}
 }
 

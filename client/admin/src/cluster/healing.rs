@@ -32,8 +32,8 @@ impl Operation for ShowHealing {
 }
 
 input! {
-    /// Pause self-healing. Until it is resumed, the cluster does not start copying replicas or move votes on its own.
-    /// Copies in progress continue.
+    /// Pause self-healing. Until it is resumed, the cluster neither starts new replica copies nor moves votes on its
+    /// own. Copies in progress continue.
     pub struct PauseHealing {}
 }
 

@@ -18,8 +18,8 @@ pub use survey::{EVALUATION, Survey, survey};
 
 use crate::{Operation, Result, Session, input, results};
 
-/// Timeout for listing the brokers and lanes of an unhealthy cluster. A broker that has not caught up refuses to list
-/// them.
+/// Timeout for listing the brokers and lanes of an unhealthy cluster. A broker refuses this request until it has caught
+/// up.
 const UNWELL_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Returns the book page that explains a condition, as a path relative to the book's folder.
@@ -28,7 +28,7 @@ pub fn finding_page(condition: &str) -> String {
 }
 
 input! {
-    /// Show the cluster's problems with the next step for each, and all brokers and lanes.
+    /// Show the cluster's problems and the next step for each. Also show all brokers and lanes.
     pub struct ShowStatus {}
 }
 
@@ -70,7 +70,7 @@ results! {
     struct Health(health: &HealthReply, silent: &[BrokerId]) {
         /// `healthy`, `degraded` or `critical`.
         state: &'static str = health.state(),
-        /// The broker whose view this is.
+        /// The broker that reported this health state.
         broker: u32 = health.broker.0,
         findings: Vec<Finding> = health.findings.iter().cloned().map(Finding::of).collect(),
         /// Names hot partitions that share a lane. This does not affect the health state, because nothing is failing.
@@ -164,7 +164,7 @@ fn numbers(brokers: &[BrokerId]) -> Vec<u32> {
     brokers.iter().map(|id| id.0).collect()
 }
 
-/// Total load of the lanes that a broker leads. `None` if the load of any of those lanes is unknown.
+/// Total load of the lanes that a broker leads. `None` if any of these lanes has an unknown load.
 pub fn load_of_broker(status: &ClusterStatusReply, id: BrokerId) -> Option<LaneLoad> {
     status.led_by(id).try_fold(LaneLoad::default(), |sum, lane| {
         let load = lane.load?;

@@ -50,8 +50,8 @@ impl Operation for ListPools {
         let mut topics: BTreeMap<PoolName, BTreeSet<String>> =
             names.map(|name| (name, BTreeSet::new())).collect();
 
-        // Topics that were assigned to a lane explicitly have no config that names the pool, so only their placement
-        // shows it.
+        // If a topic was assigned to a lane explicitly, none of its configs names the pool. Its pool can be derived
+        // only from its placement.
         if status.lanes.iter().any(|lane| lane.class.purpose.pool().is_some()) {
             for topic in session.admin.list_topics()? {
                 let places = match session.admin.describe_topic(&topic.name) {

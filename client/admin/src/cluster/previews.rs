@@ -56,7 +56,8 @@ pub fn removal(status: &ClusterStatusReply, broker: BrokerId) -> Preview {
     Preview::default().loss(count, "copies", text).note("Other brokers get new replicas first.")
 }
 
-/// Adds the erasure of deleted topics to a preview, for these lanes, or for all lanes if none is given.
+/// Extends a preview with the erasure of deleted topics from these lanes. If no lane is given, the erasure covers all
+/// lanes.
 pub fn erasure(mut preview: Preview, status: &ClusterStatusReply, lanes: &[LaneId]) -> Preview {
     let chosen = status.lanes.iter().filter(|lane| lanes.is_empty() || lanes.contains(&lane.lane));
     let size = chosen.clone().filter_map(|lane| lane.bytes()).sum();

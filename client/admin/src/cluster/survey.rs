@@ -1,7 +1,7 @@
 //! Queries the health of all brokers, and merges the responses into one consistent report.
 //!
-//! A broker cannot distinguish a dead peer from a network partition. A client can, because any broker that responds to
-//! it is running.
+//! A broker cannot distinguish a dead peer from a network partition. A client can, because it knows that every broker
+//! that responds to it is running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
@@ -40,7 +40,7 @@ struct Answer {
     address: Option<String>,
 }
 
-/// Maps each responding broker to the other responding brokers that have no contact with it.
+/// For each responding broker, the other responding brokers that have no contact with that broker.
 type Cuts = BTreeMap<BrokerId, BTreeSet<BrokerId>>;
 
 /// `configured` is the comma-separated list of addresses that the user gave.
@@ -58,7 +58,8 @@ fn ask_all(session: &Session, configured: &str) -> Result<Vec<Answer>> {
     let first = session.admin.health()?;
     let mut addresses: BTreeSet<&str> = first.peers.iter().map(|peer| &*peer.address).collect();
     if !first.peers.is_empty() && configured.contains(',') {
-        // Try the configured addresses too, because only they work if the brokers are behind forwarded ports.
+        // Try the configured addresses too, because they are the only ones that work if the brokers are behind
+        // forwarded ports.
         addresses.extend(configured.split(',').map(str::trim));
     }
     let others: Vec<Answer> = thread::scope(|scope| {
@@ -69,8 +70,8 @@ fn ask_all(session: &Session, configured: &str) -> Result<Vec<Answer>> {
     Ok(of_one_cluster(first, others))
 }
 
-/// Keeps one response from each of the first broker's peers. Responses from another cluster are reported as problems
-/// instead, since a restored broker may be running at a peer's address.
+/// Keeps one response from each of the first broker's peers. A response can come from another cluster if a restored
+/// broker is running at a peer's address. Such a response is reported as a problem instead.
 fn of_one_cluster(mut first: HealthReply, mut others: Vec<Answer>) -> Vec<Answer> {
     let is_foreign = |answer: &mut Answer| {
         let (own, other) = (&first.cluster, &answer.health.cluster);
@@ -181,8 +182,8 @@ fn combine(answers: &[Answer]) -> Survey {
         !(TAKEN_FOR_DEAD.contains(&&*finding.condition) && is_about_cut_broker(finding))
     });
 
-    // An unreachable broker that is known not to be ready is waiting with an empty data directory. The network is not
-    // at fault.
+    // If an unreachable broker is reported as not ready, it is waiting with an empty data directory, so the network is
+    // not at fault.
     for peer in health.peers.iter().filter(|peer| !peer.is_reachable) {
         if not_ready_finding_about(&health, peer.broker).is_some() {
             cuts.remove(&peer.broker);
@@ -249,7 +250,8 @@ fn cut_findings(answers: &[Answer], mut cuts: Cuts) -> Vec<Finding> {
 mod tests {
     use super::*;
 
-    /// The response of one of three brokers, with the problems that it reports if it cannot reach these peers.
+    /// Builds the response of a broker in a three-broker cluster. The response lists the problems that the broker
+    /// reports when it cannot reach these peers.
     fn answer(broker: u32, unreachable: &[u32]) -> Answer {
         let finding = |condition: &str, severity, subject: u32| Finding {
             condition: condition.into(),

@@ -120,7 +120,7 @@ impl OpenApi {
     }
 
     pub fn finish(mut self) -> Value {
-        // A request that is refused before its path is known gets a plain-text response.
+        // If a request is refused before its path is known, the response is plain text.
         let error = self.outputs.subschema_for::<ErrorAnswer>();
         let content = json!({ "application/json": { "schema": error }, "text/plain": {} });
         let responses = ERRORS.map(|(status, text)| {

@@ -1,4 +1,5 @@
-//! Operations on topics. This file has the reports, `settings` creates and alters, and `removal` trims, protects and deletes.
+//! Operations on topics. This file contains the reports. `settings` creates and alters topics, and `removal` trims,
+//! protects and deletes them.
 
 mod removal;
 mod settings;
@@ -124,7 +125,8 @@ impl Operation for ListTopics {
                     *sum = sum.saturating_add(space.live).saturating_add(space.dead);
                 }
             }
-            // An ordinary user may list their topics but may not describe the cluster, which is not an error.
+            // An ordinary user can list their topics but is not allowed to describe the cluster, so this denial is not
+            // an error.
             Err(Error::Cluster(error)) if error.code() == Some(ErrorCode::AccessDenied) => {}
             Err(error) => session.warn(format!("the sizes are unknown: {error}")),
         }

@@ -217,8 +217,8 @@ impl Change for DeleteTopic {
     }
 }
 
-/// Counts the records before a position, and returns the count as a number and as text. There is no number if a leader
-/// does not respond.
+/// Counts the records before a position, and returns the count as a number and as text. The number is `None` if a
+/// leader does not respond.
 pub(super) fn count_records(
     session: &Session,
     info: &TopicInfo,

@@ -18,8 +18,8 @@ use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input, resul
 
 #[derive(Args, Debug, Deserialize, JsonSchema)]
 struct Retention {
-    /// How long records are kept, as in 12h or 7d, or "forever". New topics get the cluster's default, normally 30d,
-    /// unless the policy is compact or queue.
+    /// How long records are kept, as in 12h or 7d, or "forever". Unless its policy is compact or queue, a new topic
+    /// uses the cluster's default, normally 30d.
     #[arg(long, value_name = "TIME")]
     retention: Option<Age>,
     /// Size-based retention: each partition keeps at least this much, as in 500MiB or 10GiB, or "unlimited".
@@ -36,7 +36,7 @@ struct Retention {
     /// Records of this age are due for compaction. Default "forever": compact once enough new data has accumulated.
     #[arg(long, value_name = "TIME")]
     compaction_lag_max: Option<Age>,
-    /// Minimum time for which compaction keeps a tombstone, a record with a null value. Default 1d.
+    /// Minimum time for which compaction keeps a tombstone (a record with a null value). Default 1d.
     #[arg(long, value_name = "TIME")]
     tombstone_grace: Option<Span>,
 }
@@ -74,8 +74,8 @@ impl Retention {
     }
 }
 
-/// Warns about configs that the broker accepts but ignores, if the topic may then use more space than its owner
-/// expects.
+/// Warns about configs that the broker accepts but ignores. Warns only if ignoring the config may make the topic use
+/// more space than its owner expects.
 fn warn_of_costly(session: &Session, configs: &[Pair], topic: &TopicInfo) {
     for Pair { name, value } in configs {
         if let Some(NoEffect::Costly(reason)) =
@@ -106,8 +106,8 @@ input! {
         #[arg(long = "config", value_name = "NAME=VALUE")]
         #[serde(default)]
         configs: Vec<Pair>,
-        /// Put each partition into the same lane as the given topic's partition with the same number, so that one
-        /// atomic write can cover both. If that topic has fewer partitions, its lanes are reused in order.
+        /// Put each partition into the same lane as the corresponding partition of the given topic, so that one atomic
+        /// write can cover both partitions. If the given topic has fewer partitions, its lanes are reused in order.
         #[arg(long, value_name = "TOPIC")]
         beside: Option<String>,
         /// Serve the topic on the cores that the brokers reserve under this name. The pool cannot be changed later.
@@ -235,7 +235,7 @@ impl AlterTopic {
     }
 
     /// Predicts the settings that decide which records are kept. The controller applies the typed settings, then the
-    /// config deletions, then the new configs. A test compares this function with a broker.
+    /// config deletions, then the new configs. A test compares this prediction with a real broker's result.
     pub fn settings_after(&self, info: &TopicInfo) -> TopicSettings {
         let typed = self.retention.applied_to(info.settings);
         let defaults = TopicSettings::new(1);
@@ -258,7 +258,7 @@ impl AlterTopic {
         let kept_policies = if is_deleted("cleanup.policy") { "delete" } else { typed_policies };
         let policies = given("cleanup.policy").unwrap_or(kept_policies);
 
-        // A negative number means no limit. The broker rejects any other value that does not parse.
+        // A negative number means no limit. The broker rejects any value that does not parse.
         let parse = |text: &str| u64::try_from(text.parse::<i64>().ok()?).ok();
         let number = |name, old: Option<u64>, default: Option<u64>| {
             given(name).map_or(if is_deleted(name) { default } else { old }, parse)
@@ -378,8 +378,8 @@ fn lowered(old: Option<u64>, new: Option<u64>) -> Option<u64> {
     new.filter(|new| *new < old.unwrap_or(u64::MAX))
 }
 
-/// Describes the kinds of records that the new settings would delete, but that could be counted only by reading the
-/// whole topic.
+/// Describes the kinds of records that the new settings would delete. Covers only the records that cannot be counted
+/// without reading the whole topic.
 fn uncountable_losses(old: TopicSettings, new: TopicSettings) -> Vec<String> {
     let mut losses = Vec::new();
     if let Some(limit) = lowered(old.retention_bytes, new.retention_bytes) {

@@ -26,8 +26,8 @@ pub struct FileOptions {
     /// For librdkafka: where to write the cluster's public certificate. Default: a file in the current folder.
     #[arg(long, value_name = "FILE")]
     ca_file: Option<PathBuf>,
-    /// The CA that Kafka clients must trust if the brokers have `tls.certificate`. Give the CA's PEM file, or `system`
-    /// if the clients' hosts already trust that CA.
+    /// The CA that Kafka clients must trust if `tls.certificate` is set on the brokers. Give the CA's PEM file, or
+    /// `system` if the clients' hosts already trust that CA.
     #[arg(long, value_name = "FILE")]
     authority: Option<PathBuf>,
 }
@@ -157,7 +157,8 @@ impl ClientFile {
                      username=\"{user}\" password=\"{secret}\";\n"
                 );
                 if let Trust::Authority(pem) = trust {
-                    // Each line ends with an escaped newline, and a backslash that continues the property.
+                    // Each line ends with an escaped newline. A final backslash then continues the property on the next
+                    // line.
                     let lines: Vec<_> =
                         pem.trim().lines().map(|line| line.replace('\\', r"\\")).collect();
                     text += &format!(
@@ -204,10 +205,11 @@ fn read_authority(path: &Path) -> Result<String> {
         .fix("name a PEM file with nothing but the certificates of authorities"))
 }
 
-/// Whether a client that does not ask for the cluster's server name gets a certificate from a CA that is not in `tls`.
+/// Connects without asking for the cluster's server name, and returns true if the broker's certificate comes from a CA
+/// outside `tls`.
 ///
-/// This probes the native port, which chooses its certificate the same way as the Kafka port and is known to be
-/// reachable from here.
+/// The probe uses the native port, because that port is known to be reachable from here, and chooses its certificate
+/// the same way as the Kafka port.
 fn shows_foreign_certificate(context: &Context, tls: &Tls) -> bool {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(
@@ -257,7 +259,7 @@ fn kafka_servers(admin: &Admin, mut addresses: Vec<String>) -> Result<String> {
     Ok(addresses.join(","))
 }
 
-/// Whether none of these addresses can be used to reach a broker from another host.
+/// True if all of these addresses work only on the broker's own host.
 fn are_all_local(addresses: &[String]) -> bool {
     addresses.iter().all(|address| match address.parse::<SocketAddr>() {
         Ok(address) => address.ip().is_loopback() || address.ip().is_unspecified(),
@@ -283,7 +285,7 @@ fn first_port(advertised: &str) -> Option<String> {
 /// They cannot be inlined in the settings, because kcat reads lines of at most 511 bytes and has no escape for a
 /// newline.
 fn write_ca_file(pem: &str, tls: &Tls, wanted: Option<&Path>, output: &Output) -> Result<String> {
-    // The server name differs between clusters, so the file of another cluster is not overwritten.
+    // The server name differs between clusters, so this file name does not collide with another cluster's file.
     let default = format!("{}.pem", tls.server_name.replace('/', "_"));
     let path = wanted.unwrap_or(Path::new(&default));
     let written = std::fs::write(path, pem).and_then(|()| path.canonicalize());

@@ -138,7 +138,7 @@ impl fmt::Display for Right {
     }
 }
 
-/// Returns the advice after a denial: the command that would allow the request.
+/// Returns the advice after a denial, which is the command that grants the missing permission.
 pub fn denial_fix(denial: &Denial) -> String {
     let Denial { principal, operation, kind, name } = denial;
     // The broker hides the name if the request had only an id.

@@ -137,8 +137,8 @@ fn add(context: &Context, output: &mut Output, entries: &Entries) -> Result<()> 
     Ok(())
 }
 
-/// Warns about rules and memberships for nonexistent users, which are valid but usually a typo. The change has already
-/// been made, so a failure to list the users does not matter.
+/// Warns about rules and memberships that name a nonexistent user. Such entries are valid, but usually indicate a typo.
+/// The change has already been made, so a failure to list the users does not matter.
 pub fn warn_of_missing_users<'a>(
     output: &Output,
     admin: &Admin,

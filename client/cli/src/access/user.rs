@@ -25,7 +25,7 @@ const PASSWORD_RANDOM_BYTES: usize = 24;
 
 #[derive(Subcommand, Debug)]
 pub enum UserCommand {
-    /// Add a user with a random password, and print the file with which its clients connect.
+    /// Add a user with a random password, and print the connection file for the user's clients.
     ///
     /// Example: corelog user add shop --produce orders --consume 'orders*' --group shop > shop.profile
     Add {
@@ -40,7 +40,7 @@ pub enum UserCommand {
     List(ListUsers),
     /// Give a user a new random password, and print the user's new client file.
     ///
-    /// Do not redirect the output to the profile that this command uses: the shell would empty it first.
+    /// Do not redirect the output to the profile that this command uses: the shell would empty that file first.
     Rotate {
         /// Name of the user.
         #[arg(value_parser = super::name)]
@@ -132,7 +132,8 @@ fn set_password(
     })
 }
 
-/// Generates a password from only letters, digits, `-` and `_`, so that no format needs to escape it.
+/// Generates a password that contains only letters, digits, `-` and `_`, so that it needs no escaping in any file
+/// format.
 fn random_password() -> Result<SecretString> {
     let mut bytes = [0; PASSWORD_RANDOM_BYTES];
     File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes)).map_err(

@@ -42,8 +42,8 @@ pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTop
 
     let numbers: Vec<String> = lanes.iter().map(LaneId::to_string).collect();
     let erase = Operation::Erase { lanes: lanes.clone() };
-    // Check the permission to erase before deleting, so that a user who lacks that permission finds out while the topic
-    // still exists.
+    // Check the erase permission before deleting the topic, so that a user without that permission sees the error while
+    // the topic still exists.
     cluster.admin.check(&erase)?;
 
     let preview = || Ok(erasure(delete.preview(&session)?, &admin.cluster()?, &lanes));
@@ -79,7 +79,7 @@ impl Cluster<'_> {
         let status = self.admin.cluster()?;
         let preview = erasure(Preview::default(), &status, &lanes);
 
-        // Requesting erasure again for lanes that are already being erased does not lose their progress.
+        // Lanes that are already being erased keep their progress when the erasure is requested again.
         let erase = Operation::Erase { lanes };
         self.admin.check(&erase)?;
         if how.dry_run {

@@ -44,9 +44,9 @@ fn print_findings(output: &mut Output, health: &HealthReply, silent: &[BrokerId]
     writeln!(output, "\nas seen by broker {}{unasked}", health.broker)
 }
 
-/// Warns if a cluster at a non-loopback address responded without a login, which only brokers with `--insecure` do.
-/// This is not a health problem, because the operator chose to run without security, so the exit code and the probes
-/// are unaffected.
+/// Warns if a cluster at a non-loopback address responded without a login. Only brokers with `--insecure` do that. The
+/// operator chose to run without security, so this is not a health problem, and it affects neither the exit code nor
+/// the probes.
 pub fn warn_if_insecure(context: &Context, output: &Output, health: &HealthReply) {
     if context
         .profile
@@ -70,7 +70,7 @@ fn first_beyond_loopback<'a>(addresses: impl Iterator<Item = &'a str>) -> Option
     resolved.flatten().find(|address| !address.ip().to_canonical().is_loopback())
 }
 
-/// Sets the exit code without a message, because the output has already said everything.
+/// Sets the exit code without a message, because the output already describes the problems.
 pub fn outcome(health: &HealthReply) -> Result<()> {
     match health.severity() {
         None => Ok(()),

@@ -51,8 +51,8 @@ impl Cluster<'_> {
             return Ok(());
         };
 
-        // Reading the health needs more permissions than balancing does, so ignore a failure. The command then cannot
-        // name the partitions that cause an uneven load.
+        // Reading the health needs more permissions than balancing does, so ignore a failure. Without the health
+        // report, the command just cannot name the partitions that cause an uneven load.
         let health = self.admin.health().ok();
         let uneven_load = health.map(|health| health.uneven_load).filter(|text| !text.is_empty());
         let result = json!({ "done": true, "version": version, "steps": steps_json(&steps), "uneven_load": uneven_load });
@@ -100,8 +100,8 @@ impl Cluster<'_> {
         self.run_plan(|status| plan_disk_drain(status, broker, disk), &done, how, None)
     }
 
-    /// Reassigns a lane's replicas, but requires the same number as before, so that forgetting a broker cannot lower
-    /// the replication factor.
+    /// Reassigns a lane's replicas. The number of replicas must stay the same, so that an operator cannot lower the
+    /// replication factor by forgetting a broker.
     pub fn move_lane(
         &mut self,
         lane: LaneId,

@@ -10,7 +10,7 @@ use corelog_admin::units::{bytes, duration};
 use super::{brokers_text, listed};
 use crate::output::{Output, Progress};
 
-/// A progress line that differs from the previous line only in its figures is printed at this interval.
+/// Minimum interval between progress lines that differ only in their figures.
 const FIGURES_EVERY: Duration = Duration::from_secs(2);
 
 pub struct Meter {
@@ -43,7 +43,7 @@ impl Meter {
         self.show_steps(std::slice::from_ref(operation), standing, status);
     }
 
-    /// Shows the first of these steps, with the figures for all of them.
+    /// Shows the first of these steps, together with the figures for all steps.
     pub fn show_steps(
         &mut self,
         steps: &[Operation],

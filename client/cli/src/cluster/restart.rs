@@ -106,8 +106,8 @@ fn order(status: &ClusterStatusReply, numbers: &[u32]) -> Result<Vec<BrokerId>> 
     Ok(order)
 }
 
-/// Returns the reason not to restart a broker now, if there is one. Ignores the state of `restarting` itself, which the
-/// restart may fix.
+/// Returns the reason not to restart a broker now, if there is one. Ignores problems of `restarting` itself, because
+/// the restart may fix them.
 fn unhealthy_reason(status: &ClusterStatusReply, restarting: Option<BrokerId>) -> Option<String> {
     let is_missing = |it: &&BrokerStatus| it.is_alive != Some(true) && Some(it.id) != restarting;
     if let Some(broker) = status.brokers.iter().find(is_missing) {
@@ -142,8 +142,8 @@ fn unhealthy_reason(status: &ClusterStatusReply, restarting: Option<BrokerId>) -
 }
 
 impl Restart<'_> {
-    /// Waits until `restarting`, or any broker, may be stopped without interrupting a lane. `what` is the start of the
-    /// error message on a timeout.
+    /// Waits until `restarting` can be stopped without interrupting a lane. If `restarting` is `None`, waits until that
+    /// is true for every broker. `what` is the start of the error message on a timeout.
     fn wait_until_healthy(&mut self, restarting: Option<BrokerId>, what: &str) -> Result<()> {
         let until = Instant::now() + self.patience;
         loop {

@@ -82,10 +82,11 @@ fn objection(status: &ClusterStatusReply, broker: BrokerId) -> Option<Failure> {
     Some(failure(Exit::Refused, what))
 }
 
-/// Whether the broker is a working member of this quorum group, and the other working members do not form a majority.
-/// Each member is paired with whether it is working.
+/// True if the broker is a working member of this quorum group, and the other working members are too few for a
+/// majority. `members` pairs each member with a flag that says whether it is working.
 ///
-/// Waiting cannot help a group of one or two, which loses its majority whenever any member stops.
+/// Waiting cannot help a group of one or two members, because such a group loses its majority whenever any member
+/// stops.
 fn is_needed(broker: BrokerId, members: Vec<(BrokerId, bool)>) -> bool {
     let others = members.iter().filter(|(id, works)| *works && *id != broker).count();
     members.len() > 2 && members.contains(&(broker, true)) && 2 * others <= members.len()

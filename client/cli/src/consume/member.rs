@@ -70,8 +70,8 @@ pub fn run(context: &Context, output: &mut Output, command: &Consume, group: &st
                     None => consumer.commit(),
                 };
             }
-            // Commit even though no record arrived, so that partitions without records get their start positions
-            // committed.
+            // Commit even though no record arrived, in order to commit the start positions of partitions without
+            // records.
             Ok(None) => _ = consumer.commit(),
             Err(loss @ GroupError { error: Error::RecordsLost { .. }, .. }) => {
                 output.warn(loss.to_string())
@@ -174,8 +174,8 @@ fn join(
     }))
 }
 
-/// Makes the first Ctrl-C set a flag, so that a member can leave its group and a worker can finish its jobs. The second
-/// Ctrl-C terminates the process.
+/// Makes the first Ctrl-C only set a flag. A member can then leave its group, and a worker can finish its jobs. The
+/// second Ctrl-C terminates the process.
 pub fn catch_interrupt() -> std::io::Result<Arc<AtomicBool>> {
     let flag = Arc::default();
     for signal in [SIGINT, SIGTERM] {

@@ -12,10 +12,12 @@ use crate::failure::{Result, of_topic};
 
 pub struct Spans {
     spans: BTreeMap<u32, Span>,
-    /// Time at which to stop reading, in ms since the Unix epoch, if it was in the future at startup.
+    /// Time at which to stop reading, in ms since the Unix epoch. Set only if that time was still in the future at
+    /// startup.
     until_ms: Option<i64>,
     done: Vec<u32>,
-    /// The partitions in which an open transaction hid requested records when their positions were resolved.
+    /// The partitions in which an open transaction was hiding requested records at the time the positions were
+    /// resolved.
     pub held_back: Vec<HeldBack>,
 }
 
@@ -111,7 +113,7 @@ impl Spans {
             .until_ms
             .and_then(|until| batch.records().find(|record| record.timestamp_ms >= until));
         match self.spans.get(&batch.partition) {
-            // The partition is already finished. This batch was fetched before that happened.
+            // The partition is already finished, and this batch was fetched earlier.
             None => Some(0),
             Some(span) => first_late.map(|record| record.offset.0).or(span.end),
         }

@@ -109,7 +109,8 @@ fn check_options(command: &Produce) -> Result<()> {
     Err(Failure::new(Exit::Input, wrong))
 }
 
-/// Reads into the empty `line` up to the delimiter or the end. Returns the bytes read, including the delimiter.
+/// Reads up to the delimiter or the end of the input into `line`, which must be empty. Returns the number of bytes
+/// read, including the delimiter.
 fn read_until(
     reader: &mut impl BufRead,
     delimiter: &[u8],

@@ -34,8 +34,8 @@ impl JsonRecord {
 
     fn read(line: &[u8], keeps_partition: bool) -> Result<Self, String> {
         let mut object: Object = serde_json::from_slice(line).map_err(|error| error.to_string())?;
-        // A null value is a tombstone that deletes its key. Require the field, so that leaving it out by mistake
-        // deletes nothing.
+        // A null value is a tombstone that deletes its key. Require the field, so that omitting it by mistake cannot
+        // delete a key.
         if !object.contains_key("value") && !object.contains_key("value_base64") {
             return Err("`value` is missing".into());
         }

@@ -1,4 +1,5 @@
-//! Results of the lines sent so far. Shared by the threads that read and send, deliver reports, and print.
+//! Results of the lines sent so far. Three threads share them: one reads and sends lines, one delivers reports, and one
+//! prints.
 
 use std::collections::BTreeMap;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -78,7 +79,7 @@ impl SendResults {
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
-    /// Takes the reports of records stored since the last call.
+    /// Removes and returns the reports of the records that were stored since the last call.
     pub fn take_acks(&self) -> Vec<(u64, u32, Option<u64>)> {
         let acks = std::mem::take(&mut self.lock().acks);
         self.taken.notify_one();

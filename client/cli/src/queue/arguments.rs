@@ -19,7 +19,8 @@ use crate::operation::Guarded;
 pub enum QueueCommand {
     /// Create a queue, and its topic if necessary. Fails if the queue exists with other settings.
     ///
-    /// A new topic keeps each job until all its queues have finished it, and no longer. An existing topic keeps its policy.
+    /// A new topic keeps each job only until all of the topic's queues have finished that job. An existing topic keeps
+    /// its policy.
     Create {
         #[command(flatten)]
         name: Name,
@@ -31,7 +32,7 @@ pub enum QueueCommand {
         /// Skip the records that are already in the topic.
         #[arg(long)]
         from_end: bool,
-        /// Also deliver the jobs that an earlier, deleted queue of the same name had finished.
+        /// Also deliver the jobs that were already finished by a deleted queue of the same name.
         #[arg(long, conflicts_with = "from_end")]
         replay: bool,
     },
@@ -70,12 +71,12 @@ pub enum QueueCommand {
 
 /// Run a program for each job, until Ctrl-C. Creates the queue if necessary.
 ///
-/// The program gets the job's value on stdin, and the variables CORELOG_JOB_TOPIC, CORELOG_JOB_PARTITION,
+/// The program receives the job's value on stdin. Its environment contains CORELOG_JOB_TOPIC, CORELOG_JOB_PARTITION,
 /// CORELOG_JOB_OFFSET, CORELOG_JOB_DELIVERY and CORELOG_JOB_KEY. Exit code 0 accepts the job, and 65 makes it a dead
 /// letter. After any other outcome, the job is redelivered. Ctrl-C or SIGTERM lets the running jobs finish.
 ///
-/// A program is killed, along with any processes that it has started, if its job is canceled or released, if its lease
-/// expires, or if this command is killed.
+/// If a job is canceled or released, or its lease expires, its program is killed along with any processes that the
+/// program has started. The same happens if this command is killed.
 #[derive(Args, Debug)]
 pub struct Work {
     #[command(flatten)]
@@ -83,7 +84,7 @@ pub struct Work {
     /// Number of jobs to run concurrently.
     #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=1_000))]
     pub concurrency: u16,
-    /// Time after which a program is killed, which counts as a failure of its job.
+    /// Time after which a program is killed. Its job then counts as failed.
     #[arg(long, default_value = "1h", value_name = "TIME", value_parser = span)]
     pub processing_max: Duration,
     /// The program and its arguments.
@@ -99,7 +100,7 @@ pub struct Receive {
     /// Stop after this many jobs.
     #[arg(long, default_value_t = 1)]
     pub count: usize,
-    /// Stop after this time without a job, at least 250ms.
+    /// Stop if no job arrives for this long. At least 250ms.
     #[arg(long, default_value = "2s", value_name = "TIME", value_parser = span)]
     pub wait: Duration,
     /// Accept the jobs after printing them, and print no receipts.

@@ -40,7 +40,8 @@ pub struct Run<'a> {
 
 impl Guard {
     pub fn start() -> io::Result<Self> {
-        // Starting through this link gives the guard a different process name, so `pkill corelog` does not kill it.
+        // Starting the guard through this link gives it a different process name, so `pkill corelog` does not kill the
+        // guard.
         let program = if cfg!(target_os = "linux") {
             "/proc/self/exe".into()
         } else {
@@ -103,8 +104,8 @@ pub fn serve_if_asked() {
     if std::env::args_os().next().is_none_or(|name| name != GUARD_NAME) {
         return;
     }
-    // A service manager signals all processes at once, but the worker keeps running until its jobs finish, so the guard
-    // must survive the signal.
+    // A service manager signals all processes at once. The worker keeps running until its jobs finish, so the guard
+    // must survive the signal too.
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         _ = signal_hook::flag::register(signal, Arc::default());
     }
@@ -150,7 +151,7 @@ fn kill_runs(runs: &BTreeMap<String, Option<Pid>>) {
     }
 }
 
-/// Rejects ids of 1 or less, with which `kill` would signal unrelated processes.
+/// Rejects ids of 1 or less, because `kill` would signal unrelated processes if given such an id.
 fn parse_pid(text: &str) -> Option<Pid> {
     Pid::from_raw(text.parse().ok().filter(|id| *id > 1)?)
 }

@@ -231,8 +231,7 @@ fn description_text(name: &Name, queue: &QueueDescription) -> String {
         ));
     }
 
-    // Columns that are 0 in a healthy queue appear only if they have a nonzero value, so that the table fits a
-    // terminal.
+    // Some columns are 0 in a healthy queue. Show them only if they are nonzero, so that the table fits a terminal.
     let mut fields = vec!["partition waiting delayed leased retrying accepted"];
     let rare = ["rejecting", "rejected", "canceled", "expired", "unreadable"];
     fields.extend(

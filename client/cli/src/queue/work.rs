@@ -31,7 +31,7 @@ enum End {
     Exited(ExitStatus),
     /// The program was killed after `--processing-max`.
     TimedOut,
-    /// The program was killed, since another worker may have its job.
+    /// The program was killed, because its job may now be leased to another worker.
     LeaseEnded,
 }
 
@@ -64,7 +64,7 @@ pub fn run(context: &Context, is_json: bool, work: &Work) -> Result<()> {
                 job.reject(&format!("the program ended with {status}"));
             }
             // On shutdown, a service manager may send SIGTERM to the programs as well as to this process. The job is
-            // not at fault, so give it back without counting the delivery.
+            // not at fault, so release it without counting the delivery.
             Ok(End::Exited(status))
                 if status.signal() == Some(Signal::TERM.as_raw()) && is_set_soon(&shutdown) =>
             {
@@ -114,14 +114,14 @@ fn execute(work: &Work, guard: &Guard, job: &Job) -> io::Result<End> {
     command.env("CORELOG_JOB_PARTITION", receipt.partition.to_string());
     command.env("CORELOG_JOB_OFFSET", receipt.offset.to_string());
     command.env("CORELOG_JOB_DELIVERY", job.deliveries().to_string());
-    // A key that cannot be stored in an environment variable would keep the program from starting.
+    // If the key cannot be stored in an environment variable, passing it would keep the program from starting.
     let key = job.key().and_then(|key| str::from_utf8(key).ok());
     match key.filter(|key| key.len() <= 4_096 && !key.contains('\0')) {
         Some(key) => command.env("CORELOG_JOB_KEY", key),
         None => command.env_remove("CORELOG_JOB_KEY"),
     };
 
-    // Having its own process group also shields the program from the terminal's Ctrl-C.
+    // The separate process group also shields the program from the terminal's Ctrl-C.
     let mut run = guard.watch(&mut command);
     let mut child = spawn(&mut command)?;
     run.on_started(&child);

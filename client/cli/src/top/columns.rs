@@ -48,7 +48,7 @@ impl Column {
         columns
     }
 
-    /// The column this many positions to the right, wrapping around.
+    /// The column that is `by` positions to the right of this one, wrapping around at the end.
     pub fn moved(self, by: isize) -> Self {
         let all = Self::value_variants();
         all[(self as isize + by).rem_euclid(all.len() as isize) as usize]

@@ -128,7 +128,7 @@ impl Readings {
     }
 
     /// Stores a broker's latest reading. Returns false, and stores nothing, if the broker no longer needs polling at
-    /// this address. That is the case when the caller holds the last reference to `member`.
+    /// this address. Polling is no longer needed once the caller holds the last reference to `member`.
     fn publish(&self, id: BrokerId, member: &Arc<Context>, reading: Reading) -> bool {
         let mut latest = self.latest();
         let is_wanted = Arc::strong_count(member) > 1;

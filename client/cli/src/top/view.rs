@@ -1,4 +1,4 @@
-//! The state that key presses change, and the lines on the screen. Does no I/O.
+//! The view state, which key presses change, and the lines to display. Does no I/O.
 
 use corelog_admin::figures::Rates;
 use corelog_admin::units::{count, rate};
@@ -105,7 +105,7 @@ impl View {
         lines
     }
 
-    /// The headings, followed by the shards from the top of the cursor's page.
+    /// The headings, followed by the shards on the page that contains the cursor.
     fn table(&self, width: usize, rows: usize) -> Vec<Line> {
         let (columns, cursor) = (Column::fitting(width, self.sorted), self.cursor());
         let mut lines = vec![Style::Heading.of(headings(&columns, self.sorted))];

@@ -1,5 +1,5 @@
-//! The addresses that connections use: the bootstrap addresses, the host names that they were resolved from, and the
-//! addresses that have failed. The driver does the DNS lookups.
+//! The addresses that connections use: the bootstrap addresses, the host names from which the bootstrap addresses were
+//! resolved, and the addresses that have failed. The driver does the DNS lookups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ use crate::{FailedAttempt, Unreachable};
 pub(crate) const RESOLVE_NANOS_MIN: u64 = 500 * MILLIS;
 const RESOLVE_NANOS_MAX: u64 = 30_000 * MILLIS;
 
-/// The failure cause for an attempt that got neither a response nor a refusal.
+/// The failure cause that is recorded when an attempt receives neither a response nor a refusal.
 pub(crate) const NO_ANSWER: &str = "no answer";
 
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(crate) struct Addresses {
     /// Earliest allowed time of the next lookup, and its scheduled time.
     resolve_not_before: Monotonic,
     resolve_at: Monotonic,
-    /// Cause of the last failure, for each address that has not responded since.
+    /// For each failing address, the cause of its last failure. An entry is removed when the address responds.
     failed: BTreeMap<SocketAddr, String>,
     /// The addresses whose broker responded but asked the client to retry.
     not_ready: BTreeSet<SocketAddr>,
@@ -51,7 +51,8 @@ pub(crate) enum Route {
     /// The connection uses the advertised address, at which no broker has responded yet.
     Unproven,
     Advertised,
-    /// A bootstrap address, for example behind a forwarded port. The hello verifies that the right broker responds.
+    /// A bootstrap address, for example behind a forwarded port. The client uses the hello to verify that the right
+    /// broker responds.
     Fallback(SocketAddr),
 }
 
@@ -87,13 +88,13 @@ impl Addresses {
         self.next = self.bootstrap.iter().position(|it| *it == address).unwrap_or(self.next);
     }
 
-    /// Whether no broker has ever responded, and each bootstrap address has been tried.
+    /// True if every bootstrap address has been tried and no broker has ever responded.
     pub(crate) fn have_all_always_failed(&self) -> bool {
         self.answered.is_empty() && self.bootstrap.iter().all(|it| self.failed.contains_key(it))
     }
 
-    /// Whether there is another bootstrap address that has not failed yet, or has failed only because its broker was
-    /// not ready.
+    /// Whether another bootstrap address is worth trying. An address qualifies if it has not failed yet, or has failed
+    /// only because its broker was not ready.
     pub(crate) fn has_untried_beside(&self, address: SocketAddr) -> bool {
         let may_answer = |other| !self.failed.contains_key(other) || self.not_ready.contains(other);
         self.bootstrap.iter().any(|other| *other != address && may_answer(other))
@@ -248,9 +249,9 @@ impl Context {
         at.route = next.map_or(Route::Unproven, Route::Fallback);
     }
 
-    /// Whether this advertised address is probably wrong: it has never responded, although its broker still leads a
-    /// partition. If the broker were dead, it would soon lose its leaderships. Leaderships do not move without a
-    /// quorum, so this returns false if there is no quorum.
+    /// Whether this advertised address is probably wrong. That is the case if the address has never responded, although
+    /// its broker still leads a partition. A dead broker would soon lose its leaderships. Returns false if there is no
+    /// quorum, because leaderships cannot move then.
     fn is_address_doubtful(&self, address: SocketAddr) -> bool {
         let is_there = |connection: &ShardConnection| connection.address == Some(address);
         let has_answered = self.addresses.answered.contains(&address);

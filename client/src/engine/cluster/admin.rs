@@ -22,12 +22,12 @@ use crate::{Error, Offset, Refusal};
 pub(crate) struct PendingRequest {
     pub request: AdminRequest,
     pub deadline: Monotonic,
-    /// The group member or queue worker that gets the reply instead of the driver.
+    /// If set, the reply goes to this group member or queue worker rather than to the driver.
     member: Option<ConsumerId>,
     /// The topic, if the request goes to a partition's leader. Such a request needs the topic's metadata first.
     pub topic: Option<usize>,
-    /// Whether the request is waiting for its topic's next metadata response, and so is neither queued, in flight nor
-    /// delayed.
+    /// Whether the request is waiting for its topic's next metadata response. Such a request is not queued, in flight
+    /// or delayed.
     awaits_metadata: bool,
     /// Topics received so far, for `ListTopics`.
     pub listed: Vec<TopicSummary>,
@@ -42,7 +42,7 @@ pub(crate) struct PendingRequest {
 pub(crate) struct Requests {
     pending: BTreeMap<RequestId, PendingRequest>,
     last_id: u64,
-    /// Group members that are due to run, either to handle a reply or because their timer fired.
+    /// Group members that are due to run, because a reply has arrived or their timer has fired.
     pub for_members: VecDeque<(ConsumerId, Option<Answered>)>,
 }
 
@@ -151,8 +151,8 @@ impl Context {
         id
     }
 
-    /// Minimum retry backoff, in ns. Grows with the number of outstanding requests up to about a second, so that the
-    /// members of many groups do not flood a new coordinator.
+    /// Minimum retry backoff, in ns. The backoff grows with the number of outstanding requests, up to about a second,
+    /// so that the members of many groups do not flood a new coordinator.
     pub(crate) fn crowd_nanos(&mut self) -> u64 {
         match self.requests.pending.len().min(64) as u64 {
             ..8 => 0,
@@ -228,7 +228,7 @@ impl Context {
         waiting.map(|(&id, _)| id).collect()
     }
 
-    /// Moves waiting requests about partitions from their old leaders to the new ones.
+    /// Reroutes the waiting requests about partitions from the old leaders to the new ones.
     pub(crate) fn move_requests<T>(&mut self, topic: usize, effects: &mut Effects<T>) {
         let leader_of = |id| {
             let pending = self.requests.pending.get(&id).filter(|it| it.topic == Some(topic))?;
@@ -243,8 +243,8 @@ impl Context {
 
         let mut moved = BTreeSet::new();
         for (at, connection) in self.connections.iter_mut().enumerate() {
-            // The broker is unresponsive, so it will not reply to the long queue watches in flight. Move those watches
-            // to the new leader now instead of waiting for their distant deadlines.
+            // The broker is unresponsive, so it will not reply to the long-running queue watches that are in flight.
+            // Move those watches to the new leader now instead of waiting for their distant deadlines.
             if let Some(link) = connection.link.as_mut().filter(|link| link.is_suspect()) {
                 let must_move = |request: &ControlRequest| match *request {
                     ControlRequest::Admin(id) => {

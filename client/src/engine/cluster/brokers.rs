@@ -1,12 +1,13 @@
-//! The list of the cluster's brokers, and the choice of the metadata broker, to which topic metadata requests are sent.
+//! Keeps the list of the cluster's brokers, and chooses the metadata broker, which receives the topic metadata
+//! requests.
 //!
 //! The client starts with only the bootstrap addresses. The first broker that responds reports the whole list. From
 //! then on, each broker has its own connections.
 //!
-//! The client switches to another metadata broker when the current one is lost or unresponsive, or has twice in a row
-//! named a leader that then refused to act as leader. The candidates are all brokers in id order, followed by the
-//! bootstrap addresses. A standalone broker reports no list, in which case the client uses only the bootstrap
-//! addresses.
+//! The client switches to another metadata broker when the current one is lost or unresponsive. It also switches if,
+//! twice in a row, the metadata broker names a leader that then refuses to act as leader. The candidates are all
+//! brokers in id order, followed by the bootstrap addresses. A standalone broker reports no list, in which case the
+//! client uses only the bootstrap addresses.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, ClusterId, Epoch, ShardId};
@@ -24,7 +25,8 @@ pub(crate) const BOOTSTRAP: BrokerId = BrokerId(0);
 /// The shard that handles topic and cluster metadata requests on each broker.
 const METADATA_SHARD: ShardId = ShardId(0);
 
-/// How long a broker's `NoQuorum` is considered current, in ns. A waiting client asks again sooner than that.
+/// How long a broker's `NoQuorum` is considered current, in ns. A waiting client asks again before this time has
+/// passed.
 const NO_QUORUM_NANOS: u64 = 5_000 * MILLIS;
 
 #[derive(Debug, Default)]
@@ -116,8 +118,8 @@ impl Context {
             return !cluster.is_known();
         }
         if !cluster.is_known() {
-            // Reset the epochs. The known ones came from a standalone broker's own logs, and the cluster's epochs start
-            // lower.
+            // Reset the epochs, because the known epochs came from a standalone broker's own logs, and the cluster's
+            // epochs start lower.
             topics.partitions.iter_mut().for_each(|partition| partition.epoch = Epoch(0));
         }
         if cluster.id.is_none() {
@@ -141,8 +143,9 @@ impl Context {
         true
     }
 
-    /// Switches to another metadata broker: the next one that is not suspected and can be connected to now, or else the
-    /// one whose reconnect backoff ends first. Waiting requests move to the new broker.
+    /// Switches to another metadata broker. Prefers the next broker that is not suspected and that the client may
+    /// connect to now. If there is none, chooses the broker whose reconnect backoff ends first. Waiting requests move
+    /// to the new broker.
     pub(crate) fn switch_metadata_broker(&mut self) {
         if !self.cluster.is_known() {
             return;
@@ -163,7 +166,7 @@ impl Context {
         }
     }
 
-    /// Moves the waiting requests that any broker can handle to the metadata broker.
+    /// Moves waiting requests to the metadata broker, if they can be handled by any broker.
     pub(crate) fn reroute_control_requests(&mut self, from: usize) {
         let to = self.metadata_connection();
         if to == from {

@@ -21,8 +21,9 @@ use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Effect, Effects, LinkId, Outgoing, RequestId};
 
-/// Maximum number of shards that get their own connection. Any further shards share one connection per broker, to
-/// [`ShardId::ANY`], so a broker that reports bogus shard numbers cannot make the client open 65,535 connections.
+/// Maximum number of shards that get their own connection. Any further shards share one connection per broker,
+/// addressed to [`ShardId::ANY`]. Without this limit, a broker could make the client open 65,535 connections by
+/// reporting bogus shard numbers.
 const CONNECTIONS_MAX: usize = 1024;
 
 /// Timeout for connecting and the hello, in ns. The second value applies if there are other addresses to try.
@@ -47,11 +48,11 @@ pub(crate) struct ShardConnection {
     pub second: Option<Link>,
     /// Why the last connection was rejected, by either side. Cleared by the next successful handshake.
     pub rejection: Option<Error>,
-    /// Number of consecutive links lost without a reply in between, not counting the hello. Determines the reconnect
+    /// Number of links lost since the last reply. A reply to the hello does not count. Determines the reconnect
     /// backoff.
     pub failures: u32,
-    /// Whether the client itself closed the last link, to keep an expired record from being sent. The broker may well
-    /// be reachable.
+    /// Whether the client itself closed the last link, to keep an expired record from being sent. In that case, the
+    /// broker may well be reachable.
     pub was_closed_for_deadline: bool,
     /// Earliest time of the next connection attempt.
     pub not_before: Monotonic,
@@ -87,7 +88,7 @@ impl ShardConnection {
         }
     }
 
-    /// Whether a different cluster has responded at a bootstrap address, for example after a restore, and none of our
+    /// True if a different cluster has responded at a bootstrap address, for example after a restore, and none of our
     /// brokers has responded since.
     pub(crate) fn has_met_other_cluster(&self) -> bool {
         matches!(&self.rejection, Some(Error::Refused(refusal)) if refusal.code == ErrorCode::WrongCluster)
@@ -293,8 +294,8 @@ impl Context {
         at.broker
     }
 
-    /// Time at which the connection's broker will be suspected of having failed, if it stays silent. None if there is
-    /// no other broker to ask.
+    /// Time at which the client will suspect the connection's broker of having failed, unless the broker responds
+    /// first. None if there is no other broker to ask.
     pub(crate) fn next_suspicion(&self, connection: &ShardConnection) -> Option<Monotonic> {
         let has_peers = connection.broker != BOOTSTRAP || self.cluster.is_known();
         let link = connection.link.as_ref().filter(|_| has_peers)?;
@@ -324,8 +325,8 @@ impl Context {
         self.connections.iter().filter_map(wake).min()
     }
 
-    /// The error to report when no broker could be queried: the reason for the rejection if a broker rejected the
-    /// connection, and otherwise `Unreachable`.
+    /// The error to report when no broker could be queried. If a broker rejected the connection, the error is the
+    /// reason for that rejection. Otherwise it is `Unreachable`.
     pub(crate) fn unreachable(&self) -> Error {
         let mut wanted =
             self.connections.iter().filter(|it| it.wants_link() || it.has_met_other_cluster());

@@ -1,5 +1,6 @@
 //! State that all parts of the engine share: settings, time, counters, and the control plane (connections, brokers,
-//! topics, admin requests). The producer and the consumers borrow it for each call, but never each other.
+//! topics, admin requests). The producer and the consumers borrow this state for each call, but they never borrow each
+//! other.
 
 use std::collections::BTreeSet;
 
@@ -27,7 +28,7 @@ pub(crate) const FRAME_BYTES_HARD: usize = 16 << 20;
 /// client that retried much later than asked would fall short of its allowed rate.
 const QUOTA_JITTER_NANOS_MAX: u64 = 100 * MILLIS;
 
-/// Initial and maximum backoff for a request that a broker refused because it is not the leader.
+/// Initial and maximum backoff after a broker refuses a request because the broker is not the leader.
 const REDIRECT_NANOS_MIN: u64 = 20 * MILLIS;
 const REDIRECT_NANOS_MAX: u64 = 1_000 * MILLIS;
 /// Number of refusals after which the backoff reaches its maximum.
@@ -94,8 +95,8 @@ impl Context {
         self.retries.insert((self.now.after(nanos), retry));
     }
 
-    /// The backoff that the broker asked for, plus up to 50 % jitter, in ns. The jitter keeps clients that were refused
-    /// together from retrying together.
+    /// The backoff that the broker asked for, plus up to 50 % jitter, in ns. Without jitter, clients that were refused
+    /// together would all retry together.
     pub(crate) fn hint_nanos(&mut self, refusal: &Refusal) -> u64 {
         let hint = refusal.hint_nanos();
         let jitter_max = match refusal.code {
@@ -106,7 +107,7 @@ impl Context {
     }
 
     /// Backoff before a redirected request is retried, in ns. `times` is the number of consecutive earlier redirects.
-    /// The backoff grows by only half each time, so that the client notices a new leader soon after the election.
+    /// The backoff grows by only 50 % each time, so that the client notices a new leader soon after the election.
     pub(crate) fn redirect_nanos(&mut self, times: u32) -> u64 {
         let longer = |wait: u64, _| (wait + wait / 2).min(REDIRECT_NANOS_MAX);
         let wait = (0..times.min(REDIRECTS_COUNTED)).fold(REDIRECT_NANOS_MIN, longer);

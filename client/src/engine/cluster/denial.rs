@@ -1,5 +1,5 @@
-//! Adds details that only the client knows to the broker's `AccessDenied`, so that the error names the missing ACL
-//! rule.
+//! Completes the broker's `AccessDenied` with details that only the client knows, so that the error names the missing
+//! ACL rule.
 //!
 //! The broker's denial is incomplete in three cases. If the request used a partition id, the denial has no topic name.
 //! If a partition in a fetch is denied, the reply has only the error code. If a describe request is denied, the denial
@@ -38,7 +38,7 @@ impl Context {
         }
     }
 
-    /// Adds the topic's name to the denial of an admin request about one of its partitions.
+    /// Adds the topic's name to the denial, for an admin request about one of the topic's partitions.
     pub(crate) fn refused_request(&self, refusal: Refusal, topic: &str) -> Error {
         match refusal.denial.as_deref() {
             // Only an offset query is refused without details.

@@ -1,7 +1,7 @@
 //! The client's view of the cluster, and the means to reach it: brokers, topics, a connection to each shard, and admin
 //! requests.
 //!
-//! `Context` owns all of these. The producer, consumers, members and workers borrow it for each call.
+//! `Context` owns all of these. The producer, consumers, members and workers borrow the context for each call.
 
 pub(crate) mod addresses;
 pub(crate) mod admin;

@@ -33,9 +33,9 @@ impl Redirects {
     }
 }
 
-/// Whether this error code means that the broker does not lead the lane, so that the topic's metadata must be
-/// refreshed. `has_peers` is true if the cluster has several brokers, in which case a broker that is stopping,
-/// recovering or removed may have been replaced as leader.
+/// Whether this error code means that the broker does not lead the lane. If so, the topic's metadata must be refreshed.
+/// `has_peers` is true if the cluster has several brokers. In that case, a stopping, recovering or removed broker may
+/// have been replaced as leader.
 pub(crate) fn means_stale_metadata(code: ErrorCode, has_peers: bool) -> bool {
     match code {
         ErrorCode::UnknownPartition

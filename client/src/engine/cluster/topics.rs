@@ -1,9 +1,9 @@
 //! Topic metadata: the partitions of each topic, their leaders, and the requests that refresh them.
 //! `metadata_update.rs` applies new metadata.
 //!
-//! A record may be addressed to a partition that was added only a moment ago. A topic description that the broker sent
-//! just before that change lacks the partition, even if it arrives afterwards. In a cluster, the client therefore
-//! concludes that a partition does not exist only after several replies have lacked it.
+//! A record may be addressed to a partition that was added only a moment ago. If the broker sent a topic description
+//! just before that change, the description lacks the partition, even though it may arrive after the change. In a
+//! cluster, the client therefore concludes that a partition does not exist only after several replies have lacked it.
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
@@ -18,8 +18,8 @@ use crate::Error;
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::step::time::Monotonic;
 
-/// Number of replies that must lack a requested partition before the client concludes that it does not exist. Applies
-/// only to clusters. The replies are at least 10 ms apart and come from different brokers.
+/// Number of replies that must lack a requested partition before the client concludes that the partition does not
+/// exist. Applies only to clusters. The replies are at least 10 ms apart and come from different brokers.
 const INCOMPLETE_ANSWERS_MAX: u32 = 3;
 
 #[derive(Debug)]
@@ -33,8 +33,8 @@ pub(crate) struct Topic {
     pub partition_count: u32,
     /// Whether the topic is compacted, and so refuses records without a key.
     pub is_compacted: bool,
-    /// Whether this client has sent a delayed record to the topic, in which case brokers have to check the delays in
-    /// its batches.
+    /// Whether this client has sent a delayed record to the topic. If so, brokers have to check the delays in the
+    /// topic's batches.
     pub has_delays: bool,
     /// Indexes of the partitions in [`Topics::partitions`]. The list is longer than `partition_count` if the topic was
     /// recreated with fewer partitions.
@@ -89,7 +89,7 @@ pub(crate) struct Partition {
     pub epoch: Epoch,
     /// Whether the lane has a known leader in the newest known epoch.
     has_leader: bool,
-    /// Connection to the leader, or to the last leader if there is none now.
+    /// Connection to the leader. If the partition has no leader now, this is the connection to its last leader.
     pub connection: usize,
 }
 
@@ -174,8 +174,8 @@ impl Topic {
         !self.refresh.is_active && now.since(self.described_at) >= nanos_max
     }
 
-    /// Whether the known metadata is newer than this description. The two can be compared because topic ids only grow,
-    /// and so does a topic's partition count.
+    /// Whether the known metadata is newer than this description. The two can be compared because topic ids and
+    /// partition counts only ever grow.
     pub(crate) fn is_newer_than(&self, info: &TopicInfo) -> bool {
         (Some(info.id), info.places.len() as u32) < (self.id, self.partition_count)
     }
@@ -211,8 +211,8 @@ impl Topic {
         !missing.is_awaited
     }
 
-    /// Whether a record, reader or request must wait for this partition: the topic is unknown, or the partition may
-    /// have been added recently.
+    /// Whether a record, reader or request must wait for this partition. It must wait if the topic is unknown, or if
+    /// the partition may have been added recently.
     pub(crate) fn must_wait_for(&mut self, partition: Option<u32>) -> bool {
         if !self.is_known {
             return true;
@@ -231,7 +231,7 @@ impl Topic {
         self.refresh.is_scout
     }
 
-    /// Makes the topic a scout until its current refresh ends: the leaders in its description are then also applied to
+    /// Makes the topic a scout until its current refresh ends. The leaders in a scout's description are also applied to
     /// the other topics in the same lanes.
     pub(crate) fn become_scout(&mut self) {
         self.refresh.is_scout = true;
@@ -355,8 +355,8 @@ impl Context {
         }
     }
 
-    /// Schedules another describe request after at least `least_nanos`, directed to another broker if there is one. No
-    /// other request is sent until then.
+    /// Schedules another describe request after at least `least_nanos`. The request goes to another broker if there is
+    /// one. No other describe request for the topic is sent until then.
     pub(crate) fn retry_describe(&mut self, topic: usize, least_nanos: u64) {
         let mut wait = least_nanos;
         if self.cluster.is_known() {

@@ -16,21 +16,22 @@ use crate::engine::step::time::Monotonic;
 use crate::engine::{LinkId, Session};
 
 /// Progress on a link extends a request's deadline by at most this many timeouts. Otherwise, the traffic on a busy link
-/// would hide a request that the broker never replies to.
+/// would keep an unanswered request from ever timing out.
 const EXTENSIONS_MAX: u64 = 20;
 
-/// Flag in the correlation id of batches with durability level `none`, which are not acknowledged. The broker may still
-/// reply with an error.
+/// Correlation id flag that marks a batch with durability level `none`. The broker does not acknowledge such a batch,
+/// but may still reply with an error.
 pub(crate) const UNANSWERED: u64 = 1 << 63;
 
 /// Maximum frame size in bytes before the broker's hello.
 pub(crate) const HELLO_REPLY_BYTES_MAX: u32 = 4 << 10;
 
-/// Maximum frame size in bytes for a broker whose hello has not announced its limit yet.
+/// Maximum frame size in bytes that the client assumes for a broker until the broker's hello announces the actual
+/// limit.
 pub(crate) const PEER_FRAME_BYTES: usize = 1 << 20;
 
 /// The buffer for an incomplete frame grows to at most this multiple of the bytes received so far. The factor is large
-/// because merely doubling the buffer would add the cost of copying a large reply once more.
+/// because a buffer that merely doubled would be reallocated often enough to copy a large reply one extra time.
 const INPUT_GROWTH_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -55,12 +56,12 @@ pub(crate) struct Link {
     /// connection started.
     last_contact: Monotonic,
     /// Time of the last sign that the link is slow rather than stuck. Such a sign restarts the timeouts of all
-    /// requests, because on a slow link they are queued behind the bytes in transit.
+    /// requests, because on a slow link the requests are queued behind the bytes in transit.
     progress_at: Monotonic,
     /// Cluster id from the broker's hello.
     pub cluster: Option<ClusterId>,
-    /// Positions in the outgoing byte stream: the end of the bytes submitted for sending, and the end of those written
-    /// to the socket.
+    /// Two positions in the outgoing byte stream: how far it has been submitted for sending, and how far it has been
+    /// written to the socket.
     pub ordered: u64,
     pub sent: u64,
     /// Bytes of unacknowledged produce requests.
@@ -151,7 +152,8 @@ impl Link {
         end
     }
 
-    /// Records that `bytes` that expect no reply were submitted for sending. Returns their end position in the stream.
+    /// Records that `bytes` were submitted for sending, and that no reply is expected. Returns their end position in
+    /// the stream.
     pub(crate) fn order_unanswered(&mut self, bytes: usize) -> u64 {
         self.ordered += bytes as u64;
         self.ordered
@@ -209,10 +211,10 @@ impl Link {
 
     /// Time at which the broker will next be suspected of having failed, if the link stays silent.
     ///
-    /// Two things must both have lasted `suspect_nanos`: the broker's silence, and the wait of the oldest outstanding
-    /// request. The broker may hold a fetch on purpose, so a fetch's wait counts only from the time at which it should
-    /// have completed. `request_nanos_max` is the request timeout, which is subtracted from the reply deadline to find
-    /// the start of the wait.
+    /// The broker is suspected once it has been silent for `suspect_nanos`, and the oldest outstanding request has also
+    /// waited that long. The broker may hold a fetch on purpose, so a fetch's wait counts only from the time at which
+    /// the fetch should have completed. `request_nanos_max` is the request timeout, which is subtracted from the reply
+    /// deadline to find the start of the wait.
     pub(crate) fn next_suspicion(
         &self,
         suspect_nanos: u64,
@@ -227,7 +229,7 @@ impl Link {
         Some(due.max(last).after(suspect_nanos))
     }
 
-    /// Marks the link as suspected if that is due. Returns whether the link was marked.
+    /// Marks the link as suspected if the time for that has come. Returns whether the link was marked.
     pub(crate) fn suspect_if_due(
         &mut self,
         now: Monotonic,
@@ -243,7 +245,8 @@ impl Link {
         is_due
     }
 
-    /// Removes and returns the control requests in flight that match `wanted`, to be sent to another broker.
+    /// Removes and returns the in-flight control requests that match `wanted`, so that they can be sent to another
+    /// broker.
     pub(crate) fn take_control_requests(
         &mut self,
         wanted: impl Fn(&ControlRequest) -> bool,

@@ -1,4 +1,4 @@
-//! Measures how long a link has been silent. `silence.rs` acts on it.
+//! Measures how long a link has been silent. `silence.rs` acts on the result.
 
 use crate::engine::step::time::Monotonic;
 
@@ -7,9 +7,9 @@ const SLOW_PERIODS_MAX: u32 = 8;
 
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
-    /// The broker's id for the link, from its hello, or 0 if there is none.
+    /// The id that the broker assigned to the link in its hello, or 0 if there is none.
     pub name: u64,
-    /// Time of the last bytes from the broker, and the end of the outgoing stream at that time.
+    /// When bytes last arrived from the broker, and where the outgoing stream ended at that time.
     pub received_at: Monotonic,
     pub ordered_then: u64,
     /// When the silent broker was last suspected, or None if it is not suspected. See `suspect.rs`.
@@ -23,7 +23,7 @@ pub(crate) struct Liveness {
     /// No second link is opened before `periods` has reached this number.
     slow_periods: u32,
     /// The time of the scheduled timer. Received bytes do not move the timer, so a busy link never makes the driver set
-    /// a new one.
+    /// a new timer.
     check_at: Option<Monotonic>,
 }
 

@@ -18,8 +18,8 @@ use crate::Refusal;
 use crate::engine::Credentials;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// The SCRAM mechanism that the client uses. Every user created with Corelog's own tools supports it, and it is the
-/// faster of the two SCRAM mechanisms.
+/// The SCRAM mechanism that the client uses. Corelog's own tools create every user with credentials for this mechanism,
+/// and it is the faster of the two SCRAM mechanisms.
 const SCRAM: scram::Mechanism = scram::Mechanism::Sha256;
 
 /// Minimum and maximum interval between checks for a newer token, in ns.
@@ -169,7 +169,7 @@ impl Authenticator {
         }
     }
 
-    /// Responds to an `AuthChallenge`, given as the control part of its frame.
+    /// Responds to an `AuthChallenge`. The caller passes the control part of the challenge's frame.
     pub(crate) fn respond(
         &mut self,
         login: &mut LinkLogin,

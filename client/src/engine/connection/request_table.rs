@@ -8,7 +8,8 @@ use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::Monotonic;
 use crate::engine::{ConsumerId, RequestId};
 
-/// A request other than hello, produce and fetch. It is encoded when it is sent, from the state at that time.
+/// A request other than hello, produce and fetch. It is encoded only when it is sent, so it reflects the state at that
+/// time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum ControlRequest {
     /// Describes a topic: its partitions and their leaders.
@@ -39,7 +40,7 @@ pub(crate) struct ProduceRequest {
     pub batch: u64,
     /// Bytes of the whole frame.
     pub bytes: usize,
-    /// Id of the partition when the batch was sent.
+    /// The id that the partition had when the batch was sent.
     pub id: PartitionId,
 }
 
@@ -54,8 +55,8 @@ pub(crate) struct InFlight {
 pub(crate) struct RequestTable {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    /// Reply deadlines and correlation ids, in time order. Fetches may take longer by design, so they have a second
-    /// list, and long queue watches have a third.
+    /// Reply deadlines and correlation ids, in time order. Fetches may take longer by design, so they are kept in a
+    /// second list. Long-running queue watches are kept in a third.
     deadlines: [VecDeque<(Monotonic, u64)>; 3],
 }
 
@@ -73,7 +74,8 @@ impl RequestTable {
     }
 
     /// Like [`Self::begin`], for a request that may wait for a minute. Its deadline goes into a separate list, because
-    /// only the front of each list is checked, and a distant deadline there would hide the earlier ones behind it.
+    /// only the front of each list is checked, and a distant deadline there would hide any earlier deadlines that are
+    /// queued behind it.
     pub(crate) fn begin_long_wait(&mut self, request: Request, answer_by: Monotonic) -> u64 {
         self.begin_in(2, request, answer_by)
     }
@@ -231,13 +233,14 @@ impl FetchRequest {
         &self.requested
     }
 
-    /// All assignments that cannot be fetched again before this fetch ends: the waiting ones, then the requested ones.
+    /// All assignments that must wait for this fetch to end before they are fetched again. The waiting assignments come
+    /// first, followed by the requested ones.
     pub(crate) fn items(&self) -> impl Iterator<Item = &FetchItem> + Clone {
         self.waiting.iter().chain(&self.requested)
     }
 }
 
-/// A partition in a fetch or a watch, with the position of its assignment when the request was made.
+/// A partition in a fetch or a watch, together with the position that its assignment had when the request was made.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FetchItem {
     pub assignment: AssignmentId,

@@ -8,7 +8,7 @@ use corelog_protocol::message::{FETCH_PARTITIONS_MAX, Watch, WatchedPartition};
 use super::request_table::FetchItem;
 use crate::engine::step::time::{MILLIS, Monotonic};
 
-/// Maximum wait of a watch request. The replies show that the broker is alive.
+/// Maximum wait of a watch request. The regular replies show that the broker is alive.
 const WAIT_MS: u32 = 500;
 
 /// Maximum number of requests in flight. The broker replies to each request as soon as the next one arrives.
@@ -21,7 +21,7 @@ const PAUSE_NANOS: u64 = 2_000 * MILLIS;
 pub(crate) struct Watches {
     /// The time from which watches may be used. `None` if the broker does not support watches.
     usable_from: Option<Monotonic>,
-    /// The assignments that wait for each partition. Some may have ended or moved since.
+    /// The assignments that wait for each partition. Some may have ended or moved since they were added.
     waiting: BTreeMap<PartitionId, Vec<FetchItem>>,
     unsent: BTreeMap<ReadMode, Vec<WatchedPartition>>,
     requests_in_flight: usize,
@@ -43,8 +43,8 @@ impl Watches {
         self.usable_from.is_some_and(|from| from <= now)
     }
 
-    /// Registers an assignment that is waiting for new records. Earlier entries for the same partition are dropped
-    /// unless `is_current` returns true for them.
+    /// Registers an assignment that is waiting for new records. Of the earlier entries for the same partition, keeps
+    /// only those for which `is_current` returns true.
     pub(crate) fn add(
         &mut self,
         item: FetchItem,

@@ -3,7 +3,8 @@
 //!
 //! Compressed batches stay compressed until they are taken, so prefetched batches use exactly the budgeted memory.
 //!
-//! Transaction markers are hidden, as are aborted batches when reading committed: only their offsets are passed on.
+//! Transaction markers are hidden, which means that only their offsets are passed on. In read-committed mode, aborted
+//! batches are hidden too.
 
 use std::fmt;
 use std::ops::Range;
@@ -20,8 +21,8 @@ use crate::engine::Isolation;
 use crate::engine::connection::request_table::FetchItem;
 use crate::engine::step::ids::AssignmentId;
 
-/// A validated batch. Cheap to clone, because all batches of a fetch share one buffer, which is freed with the last of
-/// them.
+/// A validated batch. Cheap to clone, because all batches of a fetch share one buffer, which is freed when the last of
+/// those batches is dropped.
 ///
 /// After compaction, some or all offsets of a batch may have no record. Reading still continues at `end_offset`. The
 /// offsets of transaction markers and aborted records have no record either. Those offsets extend the preceding batch,
@@ -46,7 +47,7 @@ pub struct FetchedBatch {
     pub append_time_ms: i64,
     /// Compression in which the batch is stored.
     pub compression: Compression,
-    /// Distinguishes the partition from the one with the same number in a recreated topic.
+    /// Distinguishes this partition from the same-numbered partition of a recreated topic.
     pub(super) partition_id: PartitionId,
     buffer: Arc<Vec<u8>>,
     range: Range<usize>,
@@ -118,8 +119,8 @@ impl FetchedBatch {
         self.is_packed
     }
 
-    /// Whether both batches are the same part of the same fetch. Markers may have extended one of the batches since it
-    /// was cloned.
+    /// Whether both batches are the same part of the same fetch. One of the batches may have been extended by markers
+    /// since it was cloned.
     pub(crate) fn is_copy_of(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.buffer, &other.buffer)
             && self.range == other.range
@@ -207,8 +208,8 @@ fn must_hide(
             && fetched.aborted.iter().any(|range| range.contains(header.producer_id, base))
 }
 
-/// Validates the entries in `range` of the template's buffer. Passes the batches from offset `next` on to `keep`, and
-/// advances `next`. On an error, the valid batches before the invalid one have been passed on.
+/// Validates the entries in `range` of the template's buffer. Starting at offset `next`, passes each batch to `keep`
+/// and advances `next`. If a batch is invalid, `keep` has already received the valid batches before it.
 pub(crate) fn accept_entries(
     template: &mut FetchedBatch,
     isolation: Isolation,

@@ -1,5 +1,5 @@
-//! Assignments: the partitions of a consumer, their positions, and the steps until a partition can be fetched: metadata,
-//! then the offset of the position. `fetch.rs` does the fetching.
+//! Assignments: a consumer's partitions and their positions. Before a partition can be fetched, its assignment waits
+//! for metadata and then resolves its position to an offset. `fetch.rs` does the fetching.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,8 +63,8 @@ pub(crate) struct Assignment {
     pub next_offset: Offset,
     /// The end of the partition, according to the latest fetch reply.
     pub known_end: Option<Offset>,
-    /// Whether a broker has confirmed that `next_offset` is a position of this partition. An offset given by the user
-    /// may not exist.
+    /// Whether a broker has confirmed that `next_offset` is a valid offset in this partition. An offset given by the
+    /// user may not exist.
     pub offset_confirmed: bool,
     /// Whether the last fetch ended with a small batch and the broker has more records.
     pub has_small_backlog: bool,
@@ -102,8 +102,8 @@ impl Buffer {
         self.bytes += batch.bytes();
         match self.batches.back_mut() {
             // A hidden batch has only markers or aborted records, and does not count against the fetch budget. Merge it
-            // into the previous batch, so that hidden batches cannot pile up. This also lets an offset commit after a
-            // transaction's last record include the marker that follows it.
+            // into the previous batch, so that hidden batches cannot pile up. As a result, an offset that is committed
+            // after a transaction's last record also covers the marker that follows the record.
             Some(last) if batch.is_hidden() => last.end_offset = batch.end_offset,
             _ => self.batches.push_back(batch),
         }
@@ -169,7 +169,8 @@ impl Assignment {
         self.has_small_backlog = false;
     }
 
-    /// Drops fetched batches and invalidates the fetch in flight, since the position changes. Returns the freed budget.
+    /// Called when the position changes. Drops the fetched batches, invalidates the fetch in flight, and returns the
+    /// freed budget.
     pub(crate) fn drop_fetched(&mut self) -> usize {
         self.cancel_fetch();
         self.buffer.clear()
@@ -412,7 +413,7 @@ impl Consumers {
                 at.leader.redirects.reset_on_election(cx.now);
             }
 
-            // A fetch in flight at the leader may finish, even if a replica is closer.
+            // Let a fetch that is in flight at the leader finish, even if another replica is closer.
             let may_stay =
                 target == at.connection || state == State::Fetching && leader == at.connection;
             let may_retry_now = state.is_redirected() && at.leader.redirects.may_retry_now();

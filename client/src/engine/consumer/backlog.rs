@@ -15,12 +15,12 @@ use crate::engine::connection::request_table::{FetchItem, FetchRequest};
 pub(super) const SMALL_BATCH_BYTES_MAX: usize = 8 << 10;
 
 impl Consumers {
-    /// Makes the partitions of a completed fetch wait for a larger fetch that is still in flight, if both fetches are
-    /// reading a backlog of small batches.
+    /// If a completed fetch and a larger fetch in flight are both reading a backlog of small batches, makes the
+    /// partitions of the completed fetch wait for the larger one.
     ///
     /// When the larger fetch completes, the partitions of both are scheduled together, so the next fetch contains all
-    /// of those partitions. Each merge at least doubles the size of the fetch that a waiting partition belongs to, so a
-    /// partition waits like this only a few times.
+    /// of those partitions. With each merge, a waiting partition ends up in a fetch that is at least twice as large, so
+    /// the partition waits only a few times.
     pub(super) fn merge_backlogs(
         &mut self,
         cx: &mut Context,

@@ -9,8 +9,8 @@ use corelog_protocol::ids::Offset;
 
 use super::accept::{FetchedBatch, FetchedRecord};
 
-/// A record that was read. Cheap to clone. It keeps its whole batch in memory, which can be a few hundred KiB, so copy
-/// the key and value if you keep them for long.
+/// A record that was read. Cheap to clone. The record keeps its whole batch in memory, and a batch can be a few hundred
+/// KiB. Copy the key and value if you need them for a long time.
 #[derive(Clone)]
 pub struct ConsumedRecord {
     batch: Arc<FetchedBatch>,

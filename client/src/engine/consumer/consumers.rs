@@ -1,5 +1,5 @@
-//! Consumers, which are sets of assignments that share a fetch budget, and the delivery of fetched batches to the user.
-//! `assignment.rs` has the steps before a partition can be fetched, and `fetch.rs` does the fetching.
+//! Manages consumers, and delivers fetched batches to the user. A consumer is a set of assignments that share a fetch
+//! budget. `assignment.rs` prepares a partition for fetching, and `fetch.rs` does the fetching.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Index, IndexMut};
@@ -24,8 +24,8 @@ use crate::engine::{ConsumerConfig, ConsumerId, Effect, Effects};
 pub enum Fetched {
     /// The next records of one assignment.
     Batch(FetchedBatch),
-    /// An error in one assignment, which stops until a seek or until it is unassigned. After [`Error::Unreachable`],
-    /// the assignment resumes automatically.
+    /// An error in one assignment. The assignment stops until the application seeks or unassigns it. After
+    /// [`Error::Unreachable`], the assignment resumes automatically.
     Error { assignment: AssignmentId, topic: Arc<str>, partition: u32, error: Error },
 }
 
@@ -83,7 +83,8 @@ impl Consumer {
     }
 
     /// Number of parts into which the budget is divided. A fetch holds its part while it waits for records, so there
-    /// must be more parts than fetches. Otherwise, idle fetches would keep all other partitions from being fetched.
+    /// must be more parts than fetches. Otherwise, idle fetches would hold the whole budget, and no other partition
+    /// could be fetched.
     fn parts(&self) -> usize {
         BUDGET_PARTS.max(self.fetches + 2)
     }
@@ -100,7 +101,7 @@ impl Consumer {
         Some(bytes)
     }
 
-    /// Releases the bytes that were reserved for a fetch that has completed.
+    /// Releases a completed fetch's reserved bytes.
     pub(crate) fn release(&mut self, bytes: usize) {
         self.reserved -= bytes;
         self.fetches -= 1;
@@ -136,7 +137,7 @@ pub(crate) struct TopicReaders {
 /// Result of one step of [`Consumers::take`].
 pub(crate) enum Taken {
     Fetched(Fetched),
-    /// A batch could not be decompressed. Its error can be taken next.
+    /// A batch could not be decompressed. The next call returns the error.
     Damaged,
 }
 
@@ -333,8 +334,7 @@ impl Consumers {
         let consumer = &mut self.list[consumer.0 as usize];
         for id in &consumer.paused {
             let Some(at) = self.assignments.get_mut(id) else { continue };
-            // Keep the batches of an assignment that has failed, because the broker may no longer be able to return
-            // them.
+            // If the assignment has failed, keep its batches, because the broker may no longer be able to return them.
             if at.state().has_offset()
                 && let Some(first) = at.buffer.first_offset()
             {
@@ -344,8 +344,8 @@ impl Consumers {
         }
     }
 
-    /// Returns one of the consumer's partitions that cannot deliver records now, because its leader is unknown or the
-    /// broker that it is fetched from is not responding.
+    /// Returns one of the consumer's partitions that cannot deliver records now. Either the partition's leader is
+    /// unknown, or the broker that serves its fetches is not responding.
     pub(crate) fn unreachable_partition(
         &self,
         cx: &Context,

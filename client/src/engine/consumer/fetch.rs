@@ -2,7 +2,7 @@
 //!
 //! Replies can arrive out of order, and compaction leaves holes in the offsets, so a reply's entries cannot show
 //! whether the reply is stale. A reply is therefore accepted for an assignment only if the assignment is still at the
-//! generation and offset of that exact request. `accept.rs` then validates the entries.
+//! generation and offset that the reply's own request carried. `accept.rs` then validates the entries.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -30,13 +30,13 @@ use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{Effects, Isolation, OutOfRange};
 use crate::{Error, Refusal};
 
-/// Maximum number of fetches in flight per connection. The last two wait only briefly for data, so that when all are in
-/// use, another partition does not have to wait long.
+/// Maximum number of fetches in flight per connection. The last two fetches wait only briefly for data. Even at the
+/// limit, another partition therefore does not have to wait long for its fetch.
 const FETCHES_PER_LINK: usize = 8;
 const FETCHES_LONG: usize = FETCHES_PER_LINK - 2;
 
-/// Minimum wait of a fetch that finds no data, in ms. Without it, the next fetch would follow immediately. Available
-/// data is always returned immediately.
+/// Minimum time that a fetch waits if it finds no data, in ms. Without this minimum, the next fetch would follow
+/// immediately. Available data is always returned immediately.
 const WAIT_MS_MIN: u32 = 10;
 
 /// Time charged to a connection for each partition in a fetch, in ns. It limits the rate of fetches with many
@@ -140,8 +140,8 @@ impl Consumers {
             }
             let Some(bytes_max) = self.reserve_budget(cx, &group) else { continue };
             let FetchGroup { consumer, any_replica, items, partitions, skipped } = group;
-            // Skipped assignments need a separate fetch, so shorten the current fetch's wait so that the separate fetch
-            // can be sent soon.
+            // The skipped assignments need a separate fetch. Shorten the current fetch's wait, so that the separate
+            // fetch can be sent soon.
             let turns = (1 + skipped as u32).max(if is_brief { 8 } else { 1 });
             let config = &self[consumer].config;
             // With watches, a fetch does not need to wait for data. A long poll would only delay the next fetch when a
@@ -178,7 +178,7 @@ impl Consumers {
     /// Takes the assignments for the next fetch from a connection's list. Returns None if there are none.
     ///
     /// All assignments in one fetch belong to the same consumer. Follower fetches and leader fetches are never mixed,
-    /// because only in a leader fetch does a broker report that it is no longer the leader. Skipped assignments keep
+    /// because a broker reports its loss of leadership only in the reply to a leader fetch. Skipped assignments keep
     /// their place in the list.
     fn next_group(&mut self, cx: &mut Context, connection: usize) -> Option<FetchGroup> {
         let fetchable = &mut cx.connections[connection].fetchable;
@@ -262,8 +262,8 @@ impl Consumers {
         self.resume_starved(cx, fetch.consumer);
     }
 
-    /// Cancels fetches in flight whose partitions are no longer needed, so that they do not occupy the budget until the
-    /// reply arrives.
+    /// Cancels a fetch in flight if its partitions are no longer needed. Otherwise, the fetch would occupy the budget
+    /// until its reply arrives.
     pub(crate) fn cancel_obsolete_fetches(&mut self, cx: &mut Context, connection: usize) {
         let assignments = &self.assignments;
         let is_obsolete = |item: &FetchItem| {
@@ -328,8 +328,8 @@ impl Consumers {
         let outcome = self.accept_reply(cx, fetch.requested(), frame, effects);
         self.merge_backlogs(cx, connection, fetch);
 
-        // A broker fills its reply in request order, so start the next fetch with the partitions that follow the last
-        // one that got records.
+        // A broker fills its reply in request order. The next fetch therefore starts just after the last partition that
+        // received records.
         let has_records = |item: &FetchItem| {
             self.assignments
                 .get(&item.assignment)
@@ -503,7 +503,7 @@ impl Context {
         true
     }
 
-    /// Counts a fetch of this many partitions, and its cost for the connection.
+    /// Counts a fetch of this many partitions, and charges its cost to the connection.
     fn count_fetch(&mut self, connection: usize, partitions: u64, any_replica: bool) {
         match any_replica {
             true => self.counters.fetches_of_followers += partitions,

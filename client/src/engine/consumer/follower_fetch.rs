@@ -1,9 +1,10 @@
-//! Fetching from followers. A consumer with a rack fetches from the replica in that rack, even if it is a follower, to
-//! save traffic between racks (Kafka: KIP-392). If the follower refuses, is unresponsive or lags, the consumer falls
-//! back to the leader for a few seconds.
+//! Fetching from followers. A consumer with a rack fetches from the replica in that rack, even if that replica is a
+//! follower, to save traffic between racks (Kafka: KIP-392). If the follower refuses, is unresponsive or lags, the
+//! consumer falls back to the leader for a few seconds.
 //!
 //! Followers serve only committed records, and every entry is validated like one from a leader, so the choice of
-//! replica changes neither the records nor their order. The next offset is the only state carried over.
+//! replica changes neither the records nor their order. When the consumer switches replicas, it carries over only the
+//! next offset.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, Offset, ShardId};
@@ -20,7 +21,7 @@ use crate::engine::step::time::{MILLIS, Monotonic};
 /// How long a consumer stays with the leader after a fallback, in ns. Jitter shortens this time by up to a quarter.
 const LEADER_ONLY_NANOS: u64 = 5_000 * MILLIS;
 
-/// Maximum time that a follower behind the partition's known end may go without progress, in ns.
+/// Maximum time in ns that a follower may go without progress while it is behind the partition's known end.
 const LAG_NANOS_MAX: u64 = 1_000 * MILLIS;
 
 /// Follower fetch state of one assignment.
@@ -51,7 +52,7 @@ impl FollowerFetch {
         end < self.known_end
     }
 
-    /// Updates the partition's known end from its leader.
+    /// Updates the partition's known end with the value that the leader reported.
     pub(crate) fn on_leader_end(&mut self, end: Offset) {
         self.known_end = end;
     }
@@ -82,8 +83,8 @@ impl Consumers {
         }
     }
 
-    /// Returns a follower in the consumer's rack. Returns None if there is none, if the partition has no leader or its
-    /// leader is in the rack, or for a while after a fallback.
+    /// Returns a follower in the consumer's rack. Returns None if there is no such follower, if the partition has no
+    /// leader, or if the leader is in that rack. Also returns None for a while after a fallback.
     fn closest_follower(&self, cx: &Context, at: &Assignment) -> Option<(BrokerId, ShardId)> {
         let rack = self[at.consumer].config.rack.as_deref()?;
         if rack.is_empty() || cx.now < at.follower_fetch.not_before {
@@ -161,7 +162,7 @@ impl Consumers {
         }
     }
 
-    /// Falls back to the leaders for all partitions that are fetched from followers over this connection.
+    /// Falls back to the leader for each partition that uses this connection to fetch from a follower.
     pub(crate) fn fall_back_from(&mut self, cx: &mut Context, connection: usize) {
         let is_there =
             |at: &Assignment| at.follower_fetch.is_active && at.connection == Some(connection);

@@ -1,6 +1,7 @@
 //! The consume path: positions, fetches, and batches that are waiting for the application.
 //!
-//! An `assignment` is one partition of one consumer, and `state` has its state machine. `fetch` prefetches for it, and `accept` validates the bytes.
+//! An `assignment` is one partition of one consumer, and `state` has its state machine. `fetch` prefetches the
+//! assignment's batches, and `accept` validates the bytes.
 
 pub(crate) mod accept;
 pub(crate) mod assignment;

@@ -1,4 +1,4 @@
-//! Notifies consumers that no broker is reachable, once per delivery timeout. Their assignments keep retrying.
+//! While no broker is reachable, notifies the consumers once per delivery timeout. Their assignments keep retrying.
 
 use std::collections::BTreeSet;
 
@@ -23,8 +23,8 @@ impl Consumers {
         }
         self.outages_checked_at = cx.now;
         for consumer in self.assignments.values().map(|at| at.consumer).collect::<BTreeSet<_>>() {
-            // Ignore partitions that have no reason to connect right now: those that still have buffered records, and
-            // those that are waiting for budget held by the buffered records of other partitions.
+            // Ignore partitions that have no reason to connect right now. Such a partition either still has buffered
+            // records, or is waiting for budget while other partitions' buffered records hold that budget.
             let Consumer { readable, starved, .. } = &self[consumer];
             let unreachable = self.unreachable_assignment(cx, consumer, |id, at| {
                 at.buffer.is_empty() && (readable.is_empty() || !starved.contains(&id))

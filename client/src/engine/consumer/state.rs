@@ -55,7 +55,7 @@ impl State {
         }
     }
 
-    /// Whether the assignment's `next_offset` is valid and being read from.
+    /// Whether the assignment's `next_offset` is valid and in use for reading.
     pub(crate) fn has_offset(self) -> bool {
         self != Self::Failed && self.unresolved().is_none()
     }
@@ -65,7 +65,7 @@ impl State {
     }
 }
 
-/// An assignment's state, and the generation that tells current replies from stale ones.
+/// An assignment's state, and the generation that distinguishes current replies from stale ones.
 #[derive(Debug)]
 pub(crate) struct Progress {
     state: State,
@@ -86,8 +86,8 @@ impl Progress {
         self.generation
     }
 
-    /// Called when the assignment's wait is over because its offset has arrived, or because the caller has taken it out
-    /// of its list. Unlike [`Consumers::enter`], this does not search the list.
+    /// Called when the assignment's wait is over, because its offset has arrived or because the caller has removed the
+    /// assignment from its list. Unlike [`Consumers::enter`], this method does not search the list.
     pub(crate) fn end_wait(&mut self) {
         self.state = State::Idle;
     }
@@ -113,8 +113,8 @@ impl Progress {
 }
 
 impl Consumers {
-    /// Moves an assignment to the state `next`. Takes it out of its current list or cancels its request, and puts it into
-    /// the list of the new state.
+    /// Moves an assignment to the state `next`. Removes the assignment from its current list or cancels its request,
+    /// and then adds the assignment to the new state's list.
     pub(crate) fn enter(&mut self, cx: &mut Context, id: AssignmentId, next: State) {
         let Some(at) = self.assignments.get_mut(&id) else { return };
         let previous = std::mem::replace(&mut at.progress.state, next);

@@ -1,4 +1,5 @@
-//! Consumers without a group that read all partitions of a topic, including those that are added later.
+//! Consumers that read all partitions of a topic without joining a group. They also read partitions that are added
+//! later.
 
 use super::assignment::Assignment;
 use super::consumers::Consumers;
@@ -54,8 +55,8 @@ impl Consumers {
         }
     }
 
-    /// Called when the topic does not exist. If it is created later, its subscribers read all its partitions from the
-    /// beginning, like any other newly added partition.
+    /// Called when the topic does not exist. If the topic is created later, its partitions count as newly added, so the
+    /// subscribers read them from the beginning.
     pub(crate) fn await_creation(&mut self, topic: usize) {
         let Some(readers) = self.readers.get_mut(&topic) else { return };
         readers.subscribers.iter_mut().for_each(|it| it.position = Position::Beginning);

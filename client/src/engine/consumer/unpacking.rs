@@ -14,7 +14,7 @@ pub(crate) enum Unpacking {
     /// Batches are decompressed within the step that takes them.
     #[default]
     InStep,
-    /// Batches are decompressed by the driver, and no batch is waiting for that now.
+    /// The driver decompresses the batches, and no batch is currently waiting to be decompressed.
     Idle,
     Wanted(FetchedBatch),
     Done(Box<Unpacked>),

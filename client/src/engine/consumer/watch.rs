@@ -1,7 +1,8 @@
-//! A consumer with many partitions has the broker watch those that it has read to the end, and fetches only the ones
-//! that change. A long poll would have to list all partitions again for each record.
+//! When a consumer with many partitions has read a partition to the end, it asks the broker to watch that partition.
+//! The consumer then fetches only the partitions that change. A long poll would have to list all partitions again for
+//! each record.
 //!
-//! This costs an extra round trip per record, so a consumer with few partitions keeps using long polls. A watched
+//! Watching costs an extra round trip per record, so a consumer with few partitions keeps using long polls. A watched
 //! assignment counts as `State::Fetching`, so a seek or a new leader cancels its wait just as it cancels a fetch.
 
 use corelog_protocol::frame::FrameKind;
@@ -17,8 +18,8 @@ use crate::engine::step::time::MILLIS;
 use crate::engine::{ConsumerId, Effects, Isolation};
 
 impl Consumers {
-    /// Whether a consumer uses watches on this connection. A consumer that waits for a minimum number of bytes does
-    /// not, because only a long poll can do that.
+    /// Whether a consumer uses watches on this connection. False for a consumer that waits for a minimum number of
+    /// bytes, because only a long poll supports that minimum.
     pub(super) fn uses_watches(
         &self,
         cx: &Context,
@@ -102,8 +103,8 @@ impl Consumers {
         Ok(())
     }
 
-    /// Ends the watches of these assignments and schedules a fetch for each, unless its generation has changed in the
-    /// meantime.
+    /// Ends the watches of these assignments, and schedules a fetch for each one. Skips any assignment whose generation
+    /// has changed in the meantime.
     pub(crate) fn end_watches(&mut self, cx: &mut Context, items: &[FetchItem]) {
         for item in items {
             if let Some(at) = self.assignments.get_mut(&item.assignment)

@@ -1,5 +1,5 @@
-//! Handles replies to admin requests, and their refusals. A reply about a topic also updates the metadata for producers
-//! and consumers.
+//! Handles the replies and refusals that admin requests receive. A reply about a topic also updates the metadata for
+//! producers and consumers.
 
 use std::time::Duration;
 
@@ -95,8 +95,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Applies the description of a created or altered topic, so that waiting records and readers continue immediately
-    /// and new partitions get records.
+    /// Applies the description of a created or altered topic, so that waiting records and readers can continue
+    /// immediately, and the producer starts using new partitions.
     fn on_topic_changed(&mut self, connection: usize, info: &TopicInfo, effects: &mut Effects<T>) {
         self.context.update_brokers(connection, info);
         if let Some(topic) = self.context.topics.find(&info.name)
@@ -106,7 +106,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Applies a topic description if it has more partitions than are known, and the topic is in use.
+    /// Applies a topic description if the topic is in use and the description lists more partitions than the client
+    /// knows of.
     fn on_topic_described(
         &mut self,
         connection: usize,

@@ -107,9 +107,9 @@ impl<T> Engine<T> {
             Ok(begun) => begun,
             Err(cause) => return self.abandon_login(connection, id, &cause, effects),
         };
-        // Extend the handshake deadline for a login, because it takes extra round trips, and a broker delays logins
-        // from an address with recent failures. Keep the short deadline if a new client still has other bootstrap
-        // addresses to try, so that a hung broker does not hold it up.
+        // Extend the handshake deadline for a login, because a login takes extra round trips, and a broker delays
+        // logins from an address with recent failures. Keep the short deadline if a new client still has other
+        // bootstrap addresses to try, so that a hung broker does not delay the client.
         let has_alternative =
             !cx.cluster.is_known() && cx.addresses.has_untried_beside(link.address);
         if !credentials.is_empty() && !has_alternative {
@@ -160,7 +160,7 @@ impl<T> Engine<T> {
         self.context.counters.bytes_received += bytes.len() as u64;
         let frame_bytes_max = self.context.config.frame_bytes_max as u32;
         let is_within_tls_record = bytes.is_empty();
-        // Handling a reply can close this link, and the connection may then already have a new one.
+        // Handling a reply can close this link, and the connection may then already have a new link.
         while let Some(link) = &mut self.context.connections[connection].link
             && link.id == id
         {
@@ -222,8 +222,8 @@ impl<T> Engine<T> {
         let requests = &mut link.requests;
         let in_flight = requests.get(header.correlation).ok_or("answer without a request")?;
         if in_flight.end > link.sent {
-            // Drivers always report `Sent` before they report the reply. `Sent` has not covered the whole request yet,
-            // so the broker cannot have received it.
+            // Drivers always report `Sent` before they report the reply. The `Sent` events so far do not cover the
+            // whole request, so the broker cannot have received the request.
             return Err("answer before its request was sent");
         }
         let refusal = match header.kind {
@@ -351,8 +351,8 @@ impl<T> Engine<T> {
         if matches!(code, ErrorCode::AuthFailed | ErrorCode::AuthRequired) {
             self.fail_connection(connection, Error::Refused(refusal), effects);
         } else {
-            // If a broker from the list now has a new disk or was removed, it is effectively dead, and other brokers
-            // will take over its lanes. Do not record the refusal in that case, because its error code is fatal and
+            // If a listed broker now has a new disk or was removed, it is effectively dead, and other brokers will take
+            // over its lanes. Do not record the refusal in that case, because the refusal's error code is fatal and
             // would make the application give up.
             let at = &mut self.context.connections[connection];
             let is_replaced = at.incarnation.is_some()
@@ -485,7 +485,7 @@ impl<T> Engine<T> {
         partitions.sort_unstable();
         partitions.dedup();
         for queue in producer.queues.iter_mut().filter(|queue| queue.connection == connection) {
-            // Batches of level `none` on the lost link may be lost, which their durability level allows.
+            // Batches of level `none` on the lost link may be lost. Their durability level allows that.
             queue.unconfirmed = 0;
         }
         for partition in partitions {
@@ -497,7 +497,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Tries the next bootstrap address if no cluster is known yet, and the broker at this one has no usable metadata.
+    /// Tries the next bootstrap address if no cluster is known yet and the broker at the current address has no usable
+    /// metadata.
     pub(crate) fn try_next_address(&mut self, refusal: &Refusal, effects: &mut Effects<T>) {
         let cx = &mut self.context;
         let is_early = matches!(

@@ -42,8 +42,8 @@ impl<T> Engine<T> {
     /// Handles a link that was closed because of a TLS failure.
     ///
     /// Once a broker has accepted the client, the profile is known to be correct. A bad certificate is then treated as
-    /// an outage of that broker, which the client rides out like any other. Before that, the client gives up when no
-    /// address is left to try.
+    /// an outage of that broker, which the client rides out like any other. Until a broker has accepted it, the client
+    /// gives up when no address is left to try.
     pub(crate) fn on_tls_failed(&mut self, id: LinkId, cause: &str, effects: &mut Effects<T>) {
         let cx = &mut self.context;
         if let Some(connection) = cx.connections.find_link(id)

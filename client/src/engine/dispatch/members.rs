@@ -54,15 +54,15 @@ impl<T> Engine<T> {
         self.members.len() + self.workers.len()
     }
 
-    /// Makes all members leave and all workers drain. Returns one request per member or worker, which completes when
-    /// that member has left or that worker has drained.
+    /// Makes all members leave and all workers drain. Returns one request per member or worker. Each request completes
+    /// when that member has left or that worker has drained.
     pub fn dismiss_members(
         &mut self,
         now: Now,
         timeout: Duration,
         effects: &mut Effects<T>,
     ) -> Vec<RequestId> {
-        // The handles of these members live on, so a new consumer must not get one of their ids.
+        // The handles of these members still exist, so a new consumer must not reuse one of their ids.
         self.consumers.stop_reusing_ids();
 
         let mut requests = Vec::new();

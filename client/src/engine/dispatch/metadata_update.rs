@@ -1,5 +1,5 @@
-//! Applies the replies to describe requests. When a partition has a new leader, its batches, its readers and the
-//! requests about it move to that leader's connection, in order.
+//! Applies the replies to describe requests. When a partition has a new leader, the partition's batches, readers and
+//! requests move to that leader's connection and keep their order.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Fails everything that waits for a topic that does not exist, or cannot be described.
+    /// Fails everything that waits for a topic. Called if the topic does not exist or cannot be described.
     pub(crate) fn fail_topic(&mut self, topic: usize, error: &Error, effects: &mut Effects<T>) {
         let Self { context: cx, producer, consumers, .. } = self;
         let was_scout = cx.topics[topic].is_scout();
@@ -101,9 +101,9 @@ impl<T> Engine<T> {
             && self.is_complete(topic)
     }
 
-    /// Applies a topic description: partitions, lanes and leaders. Returns false if the topic must be described again,
-    /// because the reply was older than the known metadata, or lacks a partition that a record or reader is waiting
-    /// for.
+    /// Applies a topic description: partitions, lanes and leaders. Returns false if the topic must be described again.
+    /// That is necessary if the reply is older than the known metadata, or if a record or reader is waiting for a
+    /// partition that the reply lacks.
     fn apply_topic_info(
         &mut self,
         topic: usize,
@@ -137,8 +137,8 @@ impl<T> Engine<T> {
         cx.topics[topic].end_update() && is_new
     }
 
-    /// Closes suspected connections whose partition has a new leader. The batches in flight on them can then be sent to
-    /// that leader.
+    /// If a partition has a new leader and its previous connection is suspected, closes that connection. The batches
+    /// that were in flight can then be sent to the new leader.
     pub(super) fn close_suspect_links(&mut self, topic: usize, effects: &mut Effects<T>) {
         for at in self.context.topics[topic].partitions.clone() {
             let queue = &self.producer.queues[at];
@@ -159,7 +159,8 @@ impl<T> Engine<T> {
         self.stranded_lanes(topic, requested).is_empty()
     }
 
-    /// The lanes without a reachable leader in which the topic has waiting records, readers or `requested` partitions.
+    /// The lanes that have no reachable leader, although the topic has work waiting in them: records, readers or
+    /// `requested` partitions.
     pub(super) fn stranded_lanes(
         &self,
         topic: usize,

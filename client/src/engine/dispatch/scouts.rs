@@ -1,7 +1,7 @@
 //! Rediscovers leaders after a connection is lost or goes silent.
 //!
 //! Leadership is per lane, and thousands of topics may share a few lanes. The client therefore describes only one topic
-//! per lane, called the lane's scout, and applies the reply to the other topics in that lane.
+//! per lane, which is called the lane's scout. It then applies the reply to the other topics in that lane.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ impl Context {
 }
 
 impl<T> Engine<T> {
-    /// Applies the leaders and replicas in a scout's description to the other topics of its lanes.
+    /// Copies the leaders and replicas from a scout's description to the other topics in the scout's lanes.
     pub(super) fn spread_leaders(
         &mut self,
         scout: usize,
@@ -73,8 +73,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Fails the waiting work of all known topics. Called when the login for a scout's request has failed permanently,
-    /// because trying another scout would only cause another failed login.
+    /// Fails the waiting work of all known topics. Called when the login for a scout's request has failed permanently.
+    /// Trying another scout would only cause another failed login.
     pub(super) fn fail_known_topics(&mut self, error: &Error, effects: &mut Effects<T>) {
         let known = self.context.topics.known();
         for &topic in &known {
@@ -86,7 +86,7 @@ impl<T> Engine<T> {
     }
 
     /// Called when a scout has received its last reply. The scout may be idle or deleted while other topics are still
-    /// waiting for a leader, so one of those topics becomes the scout in each lane.
+    /// waiting for a leader, so in each lane one of the waiting topics becomes the new scout.
     pub(super) fn replace_scout(&mut self) {
         let mut covered = self.context.scouted_lanes();
         let requested = self.context.requests.partitions();

@@ -3,9 +3,9 @@
 //! ```text
 //! request ── 0.6 s ──► ping ── 0.6 s ──► second link ── its hello is answered ──► first link closed
 //! ```
-//! Any byte received on the first link cancels this sequence, so a slow reply costs only pings. The broker refuses the
-//! second link if the broker itself is the cause of the silence. After the replacement the producer asks which of its
-//! batches have arrived, and sends only the missing ones.
+//! Any byte received on the first link cancels this sequence, so a slow reply causes nothing worse than pings. The
+//! broker refuses the second link if the broker itself is the cause of the silence. After the replacement the producer
+//! asks which of its batches have arrived, and sends only the missing ones.
 
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
@@ -23,8 +23,8 @@ use crate::engine::{Effect, Effects, Engine, LinkId};
 /// shows that the connection works, but not that the broker is still the leader.
 pub(crate) const PING: u64 = u64::MAX;
 
-/// Maximum handshake timeout for a second link, in periods. Up to this limit, the timeout equals the duration of the
-/// silence so far.
+/// Maximum handshake timeout for a second link, in periods. Up to this limit, the timeout equals the time for which the
+/// first link has been silent.
 const HANDSHAKE_PERIODS_MAX: u32 = 8;
 
 impl Context {
@@ -33,7 +33,7 @@ impl Context {
         self.config.silence_nanos_max.max(MILLIS) / 2
     }
 
-    /// Tracks silence while anything is in flight, including batches of level `none`. Reopens the second link if the
+    /// Tracks silence while anything is in flight. Batches of level `none` count too. Reopens the second link if the
     /// broker has moved to another address.
     pub(crate) fn watch_link<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
         let end = self.now.after(self.period_nanos());

@@ -1,10 +1,10 @@
-//! Commands for consumers that read all partitions of a topic without a group.
+//! Commands for consumers that read all partitions of a topic without joining a group.
 
 use crate::engine::{AssignmentId, ConsumerId, Effects, Engine, Now, Position};
 
 impl<T> Engine<T> {
-    /// Assigns all partitions of a topic starting at `position`. Partitions that are added later are found within 5 s,
-    /// and read from their beginning. Partitions that are already assigned are left unchanged.
+    /// Assigns all partitions of a topic, and reads each of them from `position`. Partitions that are added later are
+    /// found within 5 s, and read from their beginning. Partitions that are already assigned are left unchanged.
     ///
     /// # Panics
     /// If there is no such consumer.

@@ -1,14 +1,14 @@
 //! Failure detection. A broker that stays silent while a reply is outstanding is suspected of being dead or partitioned
 //! from the cluster. The client then asks another broker for the current leaders. The connection is closed only when a
-//! partition has a new leader, because the batches in flight can then be sent there. `silence.rs` finds out whether
-//! only the connection is dead.
+//! partition has a new leader, because the batches in flight can then be sent to that leader. `silence.rs` finds out
+//! whether only the connection is dead.
 
 use crate::engine::cluster::addresses::NO_ANSWER;
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::{Effects, Engine};
 
 impl<T> Engine<T> {
-    /// Suspects silent connections, closes those with an overdue reply, and renews sessions.
+    /// Marks silent connections as suspected, closes connections with an overdue reply, and renews sessions.
     pub(crate) fn check_links(&mut self, effects: &mut Effects<T>) {
         for connection in 0..self.context.connections.len() {
             self.suspect_if_silent(connection);

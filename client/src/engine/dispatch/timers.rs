@@ -123,7 +123,7 @@ impl<T> Producer<T> {
         None
     }
 
-    /// Whether the records of this entry are finished, or their batch has another entry by now.
+    /// Whether this entry is obsolete, because its records are finished or their batch now has another entry.
     fn is_obsolete(&self, at: Monotonic, due: Due) -> bool {
         match due {
             Due::Batch { batch, partition } => {
@@ -135,8 +135,8 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Drops obsolete deadlines, and up to two obsolete linger entries at the front. Each batch adds one linger entry
-    /// at most, so removing two keeps that list short.
+    /// Drops obsolete deadlines, and up to two obsolete linger entries at the front. Each batch adds at most one linger
+    /// entry, so removing two entries keeps the linger list short.
     pub(crate) fn prune_timers(&mut self) {
         if self.deadlines.needs_pruning() {
             let mut deadlines = std::mem::take(&mut self.deadlines);

@@ -1,7 +1,7 @@
 //! Offsets that a transaction commits on behalf of a member.
 //!
-//! A claim is a snapshot of the member's positions, held by one transaction. Each record takes effect exactly once
-//! because claims are refused in the following cases, until the application rewinds:
+//! A claim is a snapshot of the member's positions, and belongs to one transaction. To make each record take effect
+//! exactly once, the member refuses new claims in the following cases, until the application rewinds:
 //!
 //! - The member has given up a partition with uncommitted records, which the next owner will process again.
 //! - The previous claim was aborted, so a later position would cover records whose results are gone.
@@ -29,7 +29,7 @@ const OUTDATED: Error =
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     state: State,
-    /// A partition that the member has given up with uncommitted records.
+    /// A partition that the member gave up while some of its records were uncommitted.
     abandoned: Option<TopicPartition>,
 }
 
@@ -96,7 +96,7 @@ impl Claims {
 }
 
 impl Owned {
-    /// The delivered records, unless the committed offset covers them all.
+    /// The delivered records, or `None` if the committed offset covers them all.
     fn uncommitted(&self) -> Option<Delivered> {
         self.delivered.filter(|delivered| Some(delivered.end) > self.committed)
     }
@@ -148,13 +148,13 @@ impl<T> Member<'_, T> {
         Ok((self.state.session.id.clone(), self.state.session.epoch))
     }
 
-    /// Removes the partitions that the member has given up without uncommitted records, because the coordinator would
-    /// refuse them.
+    /// Removes from the claim any partition that the member has given up, because the coordinator would refuse such a
+    /// partition. These partitions have no uncommitted records.
     pub(crate) fn prune_claim(&self, claim: &mut Claim) {
         claim.offsets.retain(|(reader, _)| self.state.owned.contains_key(reader));
     }
 
-    /// Notes that the commit is about to be sent, if the claim may still be committed.
+    /// If the claim may still be committed, notes that the commit is about to be sent.
     pub(crate) fn begin_commit(&mut self, claim: &Claim) -> Result<(), Error> {
         self.check_claim(claim)?;
         self.state.claims.state = State::Committing(claim.ticket);

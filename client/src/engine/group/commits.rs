@@ -13,8 +13,8 @@ use crate::engine::{
     AdminReply, AdminRequest, AssignmentId, Effect, Monotonic, Position, RequestId,
 };
 
-/// Maximum size of the offsets in one request, which must fit a broker's smallest frame limit. `OFFSET_BYTES` is the
-/// size of one offset without its text.
+/// Maximum size of the offsets in one request. The request must fit within a broker's smallest frame limit.
+/// `OFFSET_BYTES` is the size of one offset without its text.
 const COMMIT_BYTES_MAX: usize = 48 << 10;
 const OFFSET_BYTES: usize = 72;
 
@@ -27,12 +27,12 @@ pub(super) struct Committer {
     /// Pending commit calls from the application, each with its `ticket` and its deadline. A call completes when all
     /// offsets up to its ticket are committed.
     calls: VecDeque<(RequestId, u64, Monotonic)>,
-    /// Calls whose offset is waiting to be checked against the partition's end, keyed by the request that queries the
+    /// Calls whose offset has yet to be checked against the partition's end. The key is the request that queries the
     /// end offset.
     unchecked: BTreeMap<RequestId, UncheckedCall>,
 }
 
-/// A call that commits an offset that the member has not reached. The offset must be checked first, because the group
+/// A commit call for an offset that the member has not reached. The offset must be checked first, because the group
 /// would skip future records if the offset were beyond the partition's end.
 #[derive(Debug)]
 struct UncheckedCall {
@@ -64,7 +64,7 @@ impl Wanted {
     }
 }
 
-/// The partitions of a commit in flight, and the latest ticket when it was sent.
+/// The partitions of a commit in flight, and the latest ticket at the time the commit was sent.
 #[derive(Debug)]
 pub(super) struct SentCommit {
     offsets: Vec<(AssignmentId, Offset)>,
@@ -166,8 +166,8 @@ impl<T> Member<'_, T> {
     /// Handles start positions that have just been resolved to an offset.
     ///
     /// If the position was the end or a time, the offset is remembered, because resolving the position again later
-    /// could skip records. If it is the group's first position in the partition, the offset is also committed, so that
-    /// the group's lag is measured from there.
+    /// could skip records. If the position is the group's first position in the partition, the offset is also
+    /// committed, so that the group's lag is measured from there.
     fn keep_resolved_starts(&mut self) {
         let resolved = self
             .state

@@ -22,33 +22,33 @@ pub struct GroupConfig {
     /// The topics to read. Topics and partitions that are created later are picked up.
     pub subscription: Subscription,
     /// Makes the member static. If the member closes or crashes, and rejoins under this name within the session
-    /// timeout, it gets its partitions back immediately. A predecessor that is still running loses those partitions,
-    /// and from then on gets only `FencedInstance`. At most 249 bytes. Default none.
+    /// timeout, it gets its partitions back immediately. If its predecessor is still running, the predecessor loses
+    /// those partitions, and from then on receives only `FencedInstance`. At most 249 bytes. Default none.
     pub instance: Option<String>,
     /// Where to start in a partition without a committed offset. Default: the beginning.
     ///
     /// [`Position::End`] means the end at the time the group started, so no later record is skipped, even in partitions
-    /// and topics that are added later. The offset that the end or a time resolves to is committed immediately, even
-    /// with [`Commits::Manual`].
+    /// and topics that are added later. If the start is the end or a time, the resolved offset is committed
+    /// immediately, even with [`Commits::Manual`].
     pub start: Position,
     /// When offsets are committed. Default: automatically, every 5 s.
     pub commits: Commits,
     /// See [`assume_done_on_next_recv`](Self::assume_done_on_next_recv). Default false.
     pub assumes_done_on_next_recv: bool,
-    /// Maximum time before the application asks for the next record. A slower member leaves its group, and rejoins on
-    /// the next call. Kafka calls this `max.poll.interval.ms`. Default 5 minutes.
+    /// Maximum time that the application may take before it asks for the next record. If it takes longer, the member
+    /// leaves its group, and rejoins on the next call. Kafka calls this `max.poll.interval.ms`. Default 5 minutes.
     pub processing_max: Duration,
     /// A member that is frozen or unreachable loses its partitions after this time. Must be within the broker's bounds.
     /// Default: the broker's `groups.session_timeout_ms`, 45 s.
     pub session_timeout: Option<Duration>,
-    /// A member whose connection has closed loses its partitions after this time, unless it has reconnected. The member
-    /// also pauses after this long without a reply from its coordinator. Must be within the broker's bounds. The
+    /// If a member's connection closes and the member does not reconnect within this time, it loses its partitions. The
+    /// member also pauses after this long without a reply from its coordinator. Must be within the broker's bounds. The
     /// effective value is at least three heartbeat intervals, and at most the session timeout. Default: the broker's
     /// `groups.reconnect_grace_ms`, 3 s, or the session timeout for a static member.
     pub reconnect_grace: Option<Duration>,
-    /// How records are fetched. Its rack also influences partition assignment. By default, if retention has removed the
-    /// current position, reading continues at the oldest record after reporting
-    /// [`Error::RecordsLost`](crate::Error::RecordsLost).
+    /// How records are fetched. The consumer's rack also influences partition assignment. By default, if retention has
+    /// removed the current position, the member reports [`Error::RecordsLost`](crate::Error::RecordsLost) and then
+    /// continues at the oldest record.
     pub consumer: ConsumerConfig,
 }
 
@@ -81,8 +81,8 @@ impl GroupConfig {
         }
     }
 
-    /// Default settings for a member that reads every topic whose whole name matches a regular expression of up to 256
-    /// bytes.
+    /// Default settings for a member that reads every topic whose whole name matches a regular expression. The
+    /// expression may be up to 256 bytes long.
     #[must_use]
     pub fn matching(group: &str, pattern: &str) -> Self {
         let mut config = Self::new(group, None::<String>);
@@ -142,8 +142,8 @@ impl GroupConfig {
     /// Counts a record as done as soon as the application asks for the next one or closes the member, as Kafka clients
     /// do.
     ///
-    /// This saves a simple loop from calling `done`. However, it **skips records** if the application works on several
-    /// at a time, passes them to other tasks, or continues after one has failed.
+    /// A simple loop then does not have to call `done`. However, this option **skips records** if the application works
+    /// on several at a time, passes them to other tasks, or continues after one has failed.
     #[must_use]
     pub fn assume_done_on_next_recv(mut self) -> Self {
         self.assumes_done_on_next_recv = true;

@@ -22,8 +22,8 @@ use crate::engine::{
 };
 use crate::{Error, ErrorCode, Refusal};
 
-/// How long a revoked partition waits for the records that the application holds, in ns. The wait is bounded because
-/// the application may hold those records until more records arrive.
+/// How long the member delays releasing a revoked partition while the application still holds its records, in ns. The
+/// wait is bounded because the application may hold those records until more records arrive.
 const FINISHING_NANOS_MAX: u64 = 5_000_000_000;
 
 const FENCED: &str =
@@ -43,7 +43,7 @@ pub(crate) struct MemberState {
     /// Batch that is being returned record by record.
     current: Option<BatchRecords>,
     pub(super) in_progress: InProgress,
-    /// The time since which the application has been processing without asking for more records.
+    /// The time at which the application became busy processing and stopped asking for more records.
     pub(super) busy_since: Option<Monotonic>,
 }
 
@@ -62,10 +62,10 @@ pub(super) struct Owned {
     pub id: PartitionId,
     pub name: TopicPartition,
     pub stage: Stage,
-    /// The position at which reading started, or of the last seek.
+    /// The position at which reading started, or the target of the last seek.
     pub start: Position,
     /// Offset after the last record that was returned since `start` was set. If no record has been returned yet and
-    /// `start` is the end or a time, this is the offset that `start` resolved to.
+    /// `start` is the end or a time, this is the resolved offset of `start`.
     pub returned: Option<Offset>,
     /// The value of `returned` before the last seek, capped at the seek's target offset. Commits use it until a record
     /// is returned from the new position.
@@ -75,7 +75,7 @@ pub(super) struct Owned {
     pub unfinished: Unfinished,
     pub committed: Option<Offset>,
     pub wanted: Option<Wanted>,
-    /// Whether `start` is the group's first position in the partition, in which case it is committed as soon as it is
+    /// Whether `start` is the group's first position in the partition. If so, `start` is committed as soon as it is
     /// resolved.
     pub commits_start: bool,
     /// Number of the partition's records that the group has lost to retention or a trim. Every commit carries this
@@ -91,7 +91,8 @@ pub(super) enum Stage {
     Unknown,
     /// The partition is waiting for the application to handle the revocation.
     Revoking,
-    /// The partition is waiting for the records that the application holds, at most until this time.
+    /// The partition is waiting for the application to finish the records that it holds. The wait ends at this time at
+    /// the latest.
     Finishing(Monotonic),
     /// The partition is waiting for its last commit.
     Releasing,
@@ -108,7 +109,7 @@ pub struct Member<'a, T> {
 }
 
 impl MemberState {
-    /// Creates a member, unless a name or its subscription is out of bounds.
+    /// Creates a member. Fails if a name or the subscription is out of bounds.
     pub(crate) fn checked(config: GroupConfig, cx: &mut Context) -> Result<Self, Error> {
         let state = Self::new(config, cx);
         let checked = state.config.subscription.check().and(state.heartbeat().check());
@@ -144,7 +145,7 @@ impl MemberState {
 }
 
 impl<T> Member<'_, T> {
-    /// Counts the previous event as processed, and returns the next one, with a single record as its data.
+    /// Marks the previous event as processed, and returns the next event. A data event contains a single record.
     pub fn next_record(&mut self) -> Option<GroupEvent<ConsumedRecord>> {
         self.next(|member| {
             loop {
@@ -172,7 +173,7 @@ impl<T> Member<'_, T> {
         })
     }
 
-    /// Like [`next_record`](Self::next_record), with a whole batch as its data.
+    /// Like [`next_record`](Self::next_record), but a data event contains a whole batch.
     pub fn next_batch(&mut self) -> Option<GroupEvent<FetchedBatch>> {
         self.next(|member| {
             member.give_back();
@@ -407,7 +408,7 @@ impl<T> Member<'_, T> {
         self.announce(Rebalance::Assigned, assigned);
     }
 
-    /// Restarts the partitions that the coordinator knows but another broker did not.
+    /// Restarts the partitions that another broker reported as unknown, although the coordinator knows them.
     pub(super) fn restart_unknown(&mut self) {
         for (&reader, owned) in
             self.state.owned.iter_mut().filter(|it| it.1.stage == Stage::Unknown)
@@ -423,16 +424,16 @@ impl<T> Member<'_, T> {
         self.stop_reading();
         self.fail_commits(error);
         self.state.in_progress = InProgress::Nothing;
-        // Drop pending revocations. If the application handled such a revocation after the member has rejoined, that
-        // would release a partition that the new session owns.
+        // Drop pending revocations. If the application handled one of them after the member had rejoined, the member
+        // would release a partition that belongs to the new session.
         self.state.notices.retain(|it| !matches!(it, Ok(Rebalance::Revoked(_))));
         self.state.owned.values().for_each(|owned| self.state.claims.on_given_up(owned));
         let lost = std::mem::take(&mut self.state.owned).into_values();
         self.announce(Rebalance::Lost, lost.map(|it| it.name).collect());
     }
 
-    /// The error for committing records from a partition that was lost, when the application has not been notified of
-    /// the loss yet.
+    /// The error that a commit returns if a partition was lost and the application has not been notified of the loss
+    /// yet.
     pub(super) fn unreported_loss(&self) -> Option<Error> {
         self.state.notices.iter().find_map(|notice| {
             let Ok(Rebalance::Lost(names)) = notice else { return None };
@@ -481,8 +482,8 @@ impl Owned {
 
     /// The offset to commit once all returned records are processed.
     ///
-    /// Before the first record, this is the resolved start position, so that the group notices if records are deleted
-    /// from there on. An offset supplied by the application is not used, because it may not exist.
+    /// Before the first record, this is the resolved start position, so that the group notices if any records at or
+    /// after that position are deleted. An offset supplied by the application is not used, because it may not exist.
     pub fn position(&self, consumers: &Consumers, reader: AssignmentId) -> Option<Offset> {
         let is_resolved = !matches!(self.start, Position::Offset(_));
         self.returned

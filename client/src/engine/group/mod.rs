@@ -44,9 +44,11 @@ pub struct TopicPartition {
 pub enum Rebalance {
     /// The member has gained these partitions. None of their records has been returned yet.
     Assigned(Vec<TopicPartition>),
-    /// These partitions are about to go to other members. Commits that begin now still complete first.
+    /// These partitions are about to go to other members. A commit that begins now still completes before the
+    /// partitions move.
     Revoked(Vec<TopicPartition>),
-    /// The member was removed from the group, and is rejoining. It can no longer commit these partitions.
+    /// The member was removed from the group, and is rejoining. The member can no longer commit offsets for these
+    /// partitions.
     Lost(Vec<TopicPartition>),
 }
 

@@ -1,4 +1,5 @@
-//! Where a member begins in a partition without a committed offset, and where it continues if its position is out of range.
+//! Decides where a member begins in a partition that has no committed offset, and where the member continues if its
+//! position is out of range.
 
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{CommittedOffset, GroupHeartbeatReply};

@@ -26,8 +26,8 @@ pub(super) struct Session {
     pub id: String,
     /// The member's id before it rejoined. Empty during its first session.
     previous_id: String,
-    /// The leave request for the previous id of a stalled or rejoining member. The request is kept until it gets a
-    /// reply, and is sent before all other requests.
+    /// The leave request that a stalled or rejoining member sends for its previous id. The request is kept until it
+    /// gets a reply, and is sent before all other requests.
     stalled_leave: Option<GroupHeartbeat>,
     pub epoch: i32,
     pub life: Life,
@@ -39,10 +39,10 @@ pub(super) struct Session {
     /// Longest session timeout that a coordinator has reported, in ns.
     timeout: Option<u64>,
     heartbeat_at: Monotonic,
-    /// The client's lost link count at the last successful heartbeat.
+    /// The number of links that the client had lost at the time of the last successful heartbeat.
     lost_links: u64,
     in_flight: Option<(RequestId, Sent)>,
-    /// Consecutive failed requests, and the earliest time of the next one.
+    /// The number of consecutive failed requests, and the earliest time for the next request.
     failures: u32,
     not_before: Monotonic,
     /// Time of the last successful heartbeat, or of the last error that reported a lack of contact.
@@ -54,10 +54,10 @@ pub(super) struct Session {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Life {
     Active,
-    /// The application has exceeded `processing_max`, possibly on a specific record. The member commits and leaves, and
-    /// rejoins when the application calls again.
+    /// The application has exceeded `processing_max`, possibly while processing the given record. The member commits
+    /// and leaves, and rejoins when the application calls again.
     Stalled(Option<(PartitionId, Offset)>),
-    /// A successor has taken the member's instance id. The member never rejoins, because it could lock out the
+    /// A successor has taken the member's instance id. The member never rejoins, because rejoining could lock out the
     /// successor.
     Fenced,
     /// The member is leaving, and is removed at this time at the latest.
@@ -106,8 +106,8 @@ fn millis(timeout: Duration) -> u32 {
 }
 
 /// Maximum size of an assignment for this member, in bytes. The assignment must fit into a frame that this client
-/// accepts. Its partition ids must also fit into a heartbeat to the broker. An id takes less than 1/30 of the space
-/// that its partition takes in the assignment, so 30 times the broker's frame limit is safe.
+/// accepts. The assignment's partition ids must also fit into a heartbeat to the broker. A partition's entry in the
+/// assignment is more than 30 times as large as its id, so 30 times the broker's frame limit is safe.
 fn assignment_bytes_max(cx: &Context) -> u32 {
     let bytes = cx.config.frame_bytes_max.min(cx.peer_frame_bytes.saturating_mul(30));
     bytes.try_into().unwrap_or(u32::MAX)
@@ -139,7 +139,8 @@ impl MemberState {
 }
 
 impl<T> Member<'_, T> {
-    /// Stops reading, completes the commits, and leaves the group. [`Effect::Answered`] follows, and the member is gone.
+    /// Stops reading, completes the commits, and leaves the group. [`Effect::Answered`] follows, after which the member
+    /// no longer exists.
     pub fn leave(&mut self) -> RequestId {
         self.leave_within(Duration::from_nanos(self.cx.config.request_nanos_max))
     }
@@ -221,7 +222,7 @@ impl<T> Member<'_, T> {
         if state.session.life != Life::Active {
             return None;
         }
-        // Taking a record sets no timer, and an idle application may take one at any moment. So treat an idle
+        // Taking a record sets no timer, and an idle application may take a record at any moment. So treat an idle
         // application as if it had become busy just now.
         let limit = nanos(state.config.processing_max).max(PROCESSING_NANOS_MIN);
         let overdue_at = state.busy_since.unwrap_or(now).after(limit);
@@ -282,7 +283,8 @@ impl<T> Member<'_, T> {
         self.lose_partitions(cause);
     }
 
-    /// Sends a request that is not for the coordinator, and so does not wait for the coordinator request in flight.
+    /// Sends a request that is not addressed to the coordinator. Such a request does not wait for the coordinator
+    /// request in flight.
     pub(super) fn ask_aside(&mut self, request: AdminRequest) -> RequestId {
         let deadline = self.cx.now.after(self.cx.config.request_nanos_max);
         self.cx.request(Some(self.id), request, deadline, self.effects)
@@ -299,7 +301,7 @@ impl<T> Member<'_, T> {
         let (now, session) = (self.cx.now, &self.state.session);
         let has_unchecked = self.state.committer.unchecked().next().is_some();
         // After a lost connection, the coordinator removes the member unless a heartbeat arrives within the grace
-        // period. A commit does not count, so send the heartbeat first.
+        // period. A commit does not count as a heartbeat, so send the heartbeat first.
         let is_heartbeat_due = session.heartbeat_at <= now
             || commit.is_some() && session.lost_links != self.cx.connections.lost_links();
         let (request, sent) = match (&session.stalled_leave, session.life, commit) {

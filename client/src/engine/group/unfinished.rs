@@ -2,7 +2,7 @@
 //! first unfinished record.
 //!
 //! A record is held while the application has it, and is then either marked done or dropped. A dropped record stays
-//! unfinished until it is returned again, or until the application skips it with a seek or `commit_offset`.
+//! unfinished until it is redelivered, or until the application skips it with a seek or `commit_offset`.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -46,8 +46,9 @@ impl Owned {
         Some(Error::NotDone { topic, partition, offset })
     }
 
-    /// Updates the range of dropped records for a seek. A seek to before the dropped records redelivers those that
-    /// still exist, and a seek past them skips them deliberately. In both cases the range is cleared.
+    /// Updates the range of dropped records for a seek. If the seek goes back before the dropped records, those that
+    /// still exist are redelivered. If it goes past them, they are skipped deliberately. In both cases the range is
+    /// cleared.
     pub(super) fn forget_dropped_for_seek(&mut self, position: Position) {
         self.unfinished.dropped = self.dropped().filter(|dropped| match position {
             Position::Beginning | Position::End => false,
@@ -65,8 +66,8 @@ impl Owned {
 }
 
 impl<T> Member<'_, T> {
-    /// Keeps the record or batch that was just returned from counting as processed, until [`Self::on_done`]. Returns
-    /// None if the member is configured to assume that records are done.
+    /// Holds the record or batch that was just returned, so that it does not count as processed until [`Self::on_done`]
+    /// is called. Returns None if the member is configured to assume that records are done.
     pub fn hold(&mut self) -> Option<Hold> {
         let InProgress::Records(reader, first) = self.state.in_progress else { return None };
         if self.state.config.assumes_done_on_next_recv {
@@ -119,8 +120,8 @@ impl<T> Member<'_, T> {
         self.on_done(hold);
     }
 
-    /// Starts the final commit for revoked partitions whose records are finished, or whose wait for them has timed out.
-    /// Returns the next such timeout.
+    /// Starts the final commit for a revoked partition once its records are finished, or the wait for those records has
+    /// timed out. Returns the time of the next such timeout.
     pub(super) fn release_finished(&mut self) -> Option<Monotonic> {
         let mut next = None;
         let mut has_released = false;

@@ -8,7 +8,8 @@ use super::sequencer::{BatchSequence, EarlierSequences};
 use crate::engine::step::time::Monotonic;
 use crate::{Durability, Error};
 
-/// A batch of this size is worth its own request, so it does not wait for the replies to earlier batches.
+/// A batch of this size is large enough for a request of its own, so it does not wait for the replies to earlier
+/// batches.
 const GATHER_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug)]
@@ -36,11 +37,11 @@ pub(crate) struct Batch<T> {
     pub state: BatchState,
     /// Error of the last refused attempt.
     pub refusal: Option<Error>,
-    /// The sequence that the broker uses to deduplicate the batch, set on the first send. It is `None` at level `none`,
-    /// because such batches are never resent.
+    /// The sequence that the broker uses to deduplicate the batch. It is set on the first send. It remains `None` at
+    /// level `none`, because such batches are never resent.
     pub sequence: Option<BatchSequence>,
     pub earlier: EarlierSequences,
-    /// Whether an earlier attempt may have been appended, because its reply was lost or left the outcome open.
+    /// Whether an earlier attempt may have been appended, because that attempt's reply was lost or inconclusive.
     pub outcome_unknown: bool,
 }
 
@@ -60,7 +61,7 @@ pub(crate) enum Body {
     Built(Arc<Vec<u8>>),
 }
 
-/// State of a batch. `Waiting` is the only state outside `in_flight`.
+/// State of a batch. In every state except `Waiting`, the batch is in `in_flight`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BatchState {
     Waiting,
@@ -109,7 +110,7 @@ impl<T> Batch<T> {
         }
     }
 
-    /// The earliest deadline of any record without a result.
+    /// The earliest deadline among the records that have no result yet.
     pub(crate) fn next_deadline(&self) -> Monotonic {
         self.record_deadlines.earliest().unwrap_or(self.deadline)
     }

@@ -14,8 +14,9 @@ use crate::engine::Effects;
 use crate::engine::cluster::context::Context;
 
 impl<T> Producer<T> {
-    /// Returns the batch's connection if the batch has been passed to the driver but not fully written, and no earlier
-    /// attempt may have been stored. The caller closes that link, so that an expired record is not sent.
+    /// Returns the batch's connection if an expired record can still be withdrawn. That requires that the batch has
+    /// been passed to the driver but not fully written, and that no earlier attempt can have been stored. The caller
+    /// closes the link, so that the expired record is not sent.
     pub(crate) fn connection_with_unsent(&self, cx: &Context, at: usize, id: u64) -> Option<usize> {
         let queue = &self.queues[at];
         let batch = queue.get(id)?;
@@ -39,8 +40,8 @@ impl<T> Producer<T> {
         let flush = batch.kind.flush;
 
         if batch.deadline > cx.now {
-            // Only some records have expired. Leave the batch's body as it is for now, so that it is rebuilt only once,
-            // however many times records expire.
+            // Only some records have expired. Leave the batch's body as it is for now, so that the body is rebuilt only
+            // once even if more records expire later.
             let mut expired = self.pool.tokens();
             batch.record_deadlines.expire(cx.now, &mut batch.tokens, &mut expired);
             self.deadlines.add(batch.next_deadline(), Due::Batch { batch: id, partition: at });

@@ -6,8 +6,8 @@ use crate::engine::FlushId;
 
 #[derive(Debug)]
 pub(crate) struct Flushes {
-    /// The intervals between flushes, from the oldest unfinished flush up to the next flush, which has not been
-    /// requested yet.
+    /// The intervals between flushes. The first ends at the oldest unfinished flush, and the last ends at the next
+    /// flush, which has not been requested yet.
     intervals: VecDeque<Interval>,
 }
 

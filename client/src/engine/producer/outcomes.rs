@@ -178,7 +178,7 @@ impl<T> Producer<T> {
         let Some(sequence) = batch.sequence.map(|it| it.current) else { return };
         let is_expired = batch.state == BatchState::Expired;
         // A batch with sequence 0 starts a new epoch, so no earlier batch can be missing. The refusal must therefore
-        // mean that the leader could not check the batch's sequence from an earlier epoch, which the retry carried.
+        // mean that the leader could not check the earlier epoch's sequence that the retry carried.
         let is_unjudged = refusal.code == ErrorCode::UnknownProducer
             && sequence.sequence == 0
             && batch.earlier.named().is_some();
@@ -196,8 +196,8 @@ impl<T> Producer<T> {
         self.reschedule_queue(cx, at);
     }
 
-    /// Handles a lost link for the batches of one partition. `sent` is the number of stream bytes that had been written
-    /// to the socket.
+    /// Updates one partition's batches after a link was lost. `sent` is the number of stream bytes that had been
+    /// written to the socket.
     pub(crate) fn on_link_lost(
         &mut self,
         cx: &mut Context,
@@ -284,7 +284,7 @@ impl<T> Producer<T> {
         let Batch { mut tokens, kind, accepted_at, record_deadlines, record_count, .. } = batch;
         let acked = match outcome {
             Ok(acked) => acked,
-            // An earlier attempt that got no reply may have been appended, regardless of this attempt's error.
+            // Whatever this attempt's error is, an earlier attempt that got no reply may have been appended.
             Err(error) if batch.outcome_unknown && error.is_definite() => {
                 let error = match cx.with_cause(error) {
                     Error::QuorumLost { tried, .. } => Error::QuorumLost { sent: true, tried },
@@ -322,8 +322,8 @@ impl<T> Producer<T> {
         if records == u64::from(record_count) {
             effects.push(delivered(0, tokens));
         } else {
-            // Records that expired in flight were stored too, but have already been reported as failed. Their offsets
-            // leave holes, so report each run of consecutive remaining records separately.
+            // Records that expired in flight were stored too, but have already been reported as failed. They leave
+            // holes among the offsets of the remaining records, so report each run of consecutive records separately.
             let mut rest = tokens.drain(..);
             for (position, count) in record_deadlines.runs() {
                 effects.push(delivered(position, rest.by_ref().take(count).collect()));

@@ -110,7 +110,7 @@ impl<T> Producer<T> {
             }
         }
         // A flush may have been requested while these records were waiting for metadata. Their batches did not exist
-        // then, so close the batches now on behalf of that flush.
+        // then, so close the batches now, as the flush would have done.
         let current = self.flushes.next();
         for at in cx.topics[topic].partitions.clone() {
             if let Some(batch) = self.queues[at].waiting.back_mut()

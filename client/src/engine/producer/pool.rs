@@ -15,12 +15,13 @@ const POOL_MAX: usize = 256;
 /// Buffers that grew beyond this for one large record are not pooled.
 const POOL_BYTES_MAX: usize = 1 << 20;
 
-/// Bounds on the configured batch size: a small frame, and the protocol's largest frame minus some headroom.
+/// Bounds on the configured batch size. The minimum is the size of a small frame, and the maximum is the protocol's
+/// largest frame minus some headroom.
 const BATCH_BYTES_MIN: usize = 4 << 10;
 const BATCH_BYTES_MAX: usize = crate::engine::cluster::context::FRAME_BYTES_HARD - 4096;
 
-/// Maximum records per batch. 65,536 records of the smallest size are 384 KiB; more would only enlarge the unit of
-/// failure.
+/// Maximum records per batch. 65,536 records of the smallest size take up 384 KiB. A higher limit would only make more
+/// records fail together.
 pub(crate) const RECORDS_PER_BATCH: u32 = 1 << 16;
 
 #[derive(Debug)]
@@ -112,7 +113,7 @@ impl<T> BatchPool<T> {
     }
 
     /// Returns the bytes of a batch. An open batch is finished and compressed with `pack`, and its builder returns to
-    /// the pool. With `sequence`, the batch gets this producer sequence.
+    /// the pool. If `sequence` is given, it is written into the batch as the producer sequence.
     pub(crate) fn build(
         &mut self,
         body: &mut Body,
@@ -122,7 +123,7 @@ impl<T> BatchPool<T> {
         match body {
             Body::Built(bytes) => {
                 if let Some(ProducerSequence { producer, epoch, sequence }) = sequence {
-                    // The driver may still be sending the bytes with their previous sequence; in that case `make_mut`
+                    // The driver may still be sending the bytes with their previous sequence. In that case `make_mut`
                     // copies the bytes.
                     set_producer(Arc::<Vec<u8>>::make_mut(bytes), producer, epoch, sequence);
                 }

@@ -1,5 +1,5 @@
 //! Sending records: acceptance, partitioning, batching, and the produce request. `outcomes.rs` handles the replies to
-//! sent batches, `pending.rs` the records of topics without metadata.
+//! sent batches, and `pending.rs` holds the records that wait for topic metadata.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use crate::{Durability, Error, Partitioner, Record, Refusal, partition_of_key};
 
 pub(crate) const INVALID_DELAY: &str = "the headers `corelog-delay-ms` and `corelog-not-before-ms` need a whole number of milliseconds";
 
-/// Memory charged per batch in addition to its bytes, for its entries in queues and maps.
+/// Memory charged to each batch in addition to its bytes. It covers the batch's entries in queues and maps.
 pub(crate) const BATCH_OVERHEAD_BYTES: usize = 256;
 
 /// All records accepted and not yet delivered or failed.
@@ -182,8 +182,8 @@ impl<T> Producer<T> {
             self.end_all_lingers(cx);
             return Ok(Sendable::Anywhere);
         }
-        // The timers are unchanged only if the record joined an open batch, has no deadline of its own, and there is no
-        // latency objective. Otherwise the record may have set a timer.
+        // The timers are unchanged only if the record joined an open batch and has no deadline of its own, and if the
+        // producer has no latency objective. Otherwise, accepting the record may have set a timer.
         let keeps_timers = appended == Appended::ToOpenBatch
             && !timing.has_own_deadline
             && self.objective.is_none();
@@ -202,8 +202,8 @@ impl<T> Producer<T> {
         self.flushes.on_accepted(flush);
     }
 
-    /// Index of the partition for a record of at most `bytes`: the given partition, else by the key's hash, else by the
-    /// partitioner.
+    /// Chooses the partition for a record of at most `bytes`, and returns its index. Uses the record's own partition if
+    /// it names one, or else the key's hash, or else the partitioner.
     pub(crate) fn choose_partition(
         &self,
         cx: &mut Context,
@@ -265,8 +265,8 @@ impl<T> Producer<T> {
             && let Body::Open(builder) = &mut batch.body
         {
             let before = builder.batch.len_bytes();
-            // Without explicit deadlines, all records in a batch expire with the first one, so a record that arrives
-            // much later starts a new batch.
+            // Unless they have explicit deadlines, all records in a batch expire together with the first one. A record
+            // that arrives much later therefore starts a new batch.
             let age_max = cx.config.producer.delivery_nanos_max / 8;
             let is_alike =
                 timing.accepted_at.since(batch.accepted_at) <= age_max && batch.kind == kind;
@@ -365,8 +365,8 @@ impl<T> Producer<T> {
         self.deadlines.add(timing.deadline, Due::Batch { batch: id, partition: at });
     }
 
-    /// Lists the queue as ready on its connection if the next batch may be sent. First moves the queue to the leader's
-    /// connection, if that is a different one and nothing is in flight.
+    /// Lists the queue as ready on its connection if the next batch may be sent. If the leader is on another connection
+    /// and nothing is in flight, first moves the queue to that connection.
     pub(crate) fn wake_queue(&mut self, cx: &mut Context, at: usize) {
         let partition = cx.topics.partitions[at];
         let queue = &mut self.queues[at];
@@ -402,8 +402,8 @@ impl<T> Producer<T> {
             if link.produce_bytes >= cx.config.producer.window_bytes {
                 return;
             }
-            // If the socket is full, hold back a batch whose records have their own deadlines. Once the batch was
-            // passed to the driver, an expired record could be withdrawn only by closing the link.
+            // If the socket is full, hold back a batch whose records have their own deadlines. Once the batch has been
+            // passed to the driver, an expired record can be withdrawn only by closing the link.
             let next = self.queues[at].waiting.front();
             if link.sent < link.ordered
                 && next.is_some_and(|batch| !batch.record_deadlines.is_empty())
@@ -439,7 +439,7 @@ impl<T> Producer<T> {
         }
     }
 
-    /// Builds a batch with its producer sequence and sends it, or fails it if it cannot be sent.
+    /// Builds a batch with its producer sequence, and sends the batch. Fails the batch if it cannot be sent.
     fn send_batch(
         &mut self,
         cx: &mut Context,
@@ -488,8 +488,8 @@ impl<T> Producer<T> {
                 let error = Error::RecordTooLarge { bytes: bytes.len(), bytes_max };
                 return self.split_or_fail(cx, at, batch, &bytes, error, effects);
             }
-            // This leader may already have the batch from its predecessor, so send a query first, which carries only
-            // the header.
+            // This leader may already have received the batch from the previous leader, so send a query first. The
+            // query carries only the batch's header.
             let queue = &mut self.queues[at];
             queue.query_through = queue.query_through.max(batch.id);
         }
@@ -510,8 +510,8 @@ impl<T> Producer<T> {
         let queue = &mut self.queues[at];
         let partition = &cx.topics.partitions[at];
         let Some(link) = cx.connections[queue.connection].open_link() else { return };
-        // Before the queue moves to another connection, its last batch must be acknowledged: that proves that the
-        // broker has received all earlier ones.
+        // Before the queue moves to another connection, its last batch must be acknowledged. The acknowledgment proves
+        // that the broker has received all earlier batches.
         let durability = match queue.needs_confirmation(partition) {
             true if !batch.kind.level.is_acknowledged() => Durability::LeaderMemory,
             _ => batch.kind.level,

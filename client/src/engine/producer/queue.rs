@@ -6,9 +6,9 @@
 //!  [sent][refused][sent] ◄─ window ─ [closed][closed][open] ◄─ produce
 //! ```
 //!
-//!  - While `in_flight` contains a refused batch, no further batch is sent. Once all of them are refused, they return
-//!    to the front of `waiting` and are sent again in order.
-//!  - The broker deduplicates batches and keeps their order, by their producer sequences.
+//!  - While `in_flight` contains a refused batch, no further batch is sent. Once all batches in flight have been
+//!    refused, they return to the front of `waiting` and are sent again in order.
+//!  - The broker uses the producer sequences to deduplicate batches and to keep their order.
 //!  - A batch of level `none` is sent only when no earlier batch is awaiting a reply, because it could not be reordered
 //!    later.
 
@@ -31,12 +31,12 @@ pub(crate) struct Queue<T> {
     pub is_ready: bool,
     /// Earliest time of the next send, after a refusal.
     pub not_before: Monotonic,
-    /// Limits the window to one batch, from a refusal until a batch is appended.
+    /// After a refusal, limits the window to one batch until a batch has been appended.
     pub one_at_a_time: bool,
     pub redirects: Redirects,
-    /// Id of the last batch sent on this connection without requesting a reply (level `none`), 0 if none. The broker
-    /// may not have read that batch yet, so batches on another connection could overtake it. Reset when a later batch
-    /// is acknowledged.
+    /// Id of the last batch of level `none` that was sent on this connection, or 0 if there is no such batch. The
+    /// broker may not have read that batch yet, so batches on another connection could overtake it. Reset when a later
+    /// batch is acknowledged.
     pub unconfirmed: u64,
     /// Id of the last batch that was in flight on a silent connection, 0 if none. See [`Self::must_query`].
     pub query_through: u64,
@@ -63,7 +63,7 @@ impl<T> Queue<T> {
         self.waiting.is_empty() && self.in_flight.is_empty()
     }
 
-    /// Whether a batch is in flight, and the next one is neither ready to be sent nor delayed after a refusal.
+    /// True if a batch is in flight, and the next batch is neither ready to be sent nor delayed after a refusal.
     pub(crate) fn is_waiting_for_answer(&self, now: Monotonic) -> bool {
         !self.in_flight.is_empty() && !self.is_ready && self.not_before <= now
     }
@@ -124,8 +124,8 @@ impl<T> Queue<T> {
     }
 
     /// Whether sending the batch now preserves ordering. No earlier unacknowledged batch may end up after this batch in
-    /// the log. Nor may this batch push the oldest unacknowledged batch out of the few batches that the broker
-    /// remembers for deduplication.
+    /// the log. In addition, the broker remembers only a few batches for deduplication, and this batch must not
+    /// displace the oldest unacknowledged one.
     fn keeps_order(&self, batch: &Batch<T>) -> bool {
         if !self.must_query(batch) && self.in_flight.iter().any(|it| self.must_query(it)) {
             return false;
@@ -143,7 +143,8 @@ impl<T> Queue<T> {
         batch.sequence.is_some() || oldest.is_none_or(|it| self.sequencer.has_room_after(it))
     }
 
-    /// Whether the client must ask the broker if it already has the batch, before resending the records.
+    /// Whether the client must first ask if the broker already has the batch, instead of resending the records right
+    /// away.
     pub(crate) fn must_query(&self, batch: &Batch<T>) -> bool {
         batch.id <= self.query_through && batch.outcome_unknown
     }
@@ -156,8 +157,8 @@ impl<T> Queue<T> {
         self.sequencer.begin_epoch();
     }
 
-    /// Whether the batch has no sequence, or one from the current epoch. Batches from an earlier epoch must return to
-    /// `waiting` first.
+    /// Whether the batch's sequence is either unset or from the current epoch. Batches from an earlier epoch must
+    /// return to `waiting` first.
     fn is_current(&self, batch: &Batch<T>) -> bool {
         batch.sequence.is_none_or(|it| self.sequencer.is_current(it.current))
     }

@@ -12,7 +12,7 @@ pub(crate) struct Timing {
 }
 
 /// The per-record deadlines of a batch, with one entry for each of the batch's tokens, in the same order. The list
-/// stays empty until the batch gets a record with an explicit deadline, so other batches have no per-record cost.
+/// stays empty until a record with an explicit deadline is added, so other batches have no per-record cost.
 #[derive(Debug, Default)]
 pub(crate) struct RecordDeadlines {
     entries: Vec<Entry>,
@@ -72,7 +72,8 @@ impl RecordDeadlines {
         self.find_earliest();
     }
 
-    /// Takes the entries from this index on, for a new batch that has only their records.
+    /// Splits off the entries from this index on. They belong to a new batch that contains only the corresponding
+    /// records.
     pub(crate) fn split_off(&mut self, index: usize) -> Self {
         let mut rest = Self::default();
         for (position, entry) in (0..).zip(self.entries.drain(index.min(self.entries.len())..)) {

@@ -9,7 +9,8 @@
 //!
 //! A batch may already have been appended under its previous sequence. Its retry therefore carries the previous
 //! sequence as well, and the leader checks both together. After several epochs there are several previous sequences.
-//! The leader can check only the one from the last epoch in its log, so successive retries cycle through them.
+//! The leader can check only the sequence that belongs to the last epoch in its log, so successive retries cycle
+//! through the previous sequences.
 //!
 //! After the last epoch (32,767), the partition continues with a new producer id, for which the previous sequences are
 //! meaningless.
@@ -39,20 +40,21 @@ pub(crate) struct ProducerSequence {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchSequence {
     pub current: ProducerSequence,
-    /// Ordinal among the partition's batches with a sequence.
+    /// The batch's ordinal, counting only those of the partition's batches that have a sequence.
     ordinal: u64,
 }
 
-/// Maximum number of producer epochs through which a batch with an unknown outcome is retried. A new epoch begins only
-/// after another data loss.
+/// A batch with an unknown outcome is retried through at most this many producer epochs. A new epoch begins only after
+/// another data loss.
 const EARLIER_EPOCHS_MAX: usize = 256;
 
-/// The sequences that a batch had in earlier producer epochs. A batch gets a new sequence in each epoch, so if its
-/// outcome is unknown, it may already be in the log under any of them. One entry is added each time an epoch ends.
+/// The sequences that a batch had in earlier producer epochs. A batch gets a new sequence in each epoch. If its outcome
+/// is unknown, the batch may already be in the log under any of those sequences. One entry is added each time an epoch
+/// ends.
 #[derive(Debug, Default)]
 pub(crate) struct EarlierSequences {
     oldest_first: Vec<ProducerSequence>,
-    /// Number of retries in the current epoch whose previous sequence the leader could not check.
+    /// Number of retries in the current epoch for which the leader could not check the previous sequence.
     misses: usize,
 }
 
@@ -101,8 +103,8 @@ impl Sequencer {
         (it.producer, it.epoch) == (self.producer, self.epoch)
     }
 
-    /// The sequence to send a batch with. Returns None if the batch's outcome is unknown and a retry could no longer be
-    /// deduplicated, because too many epochs have passed or the producer id has changed.
+    /// The sequence with which a batch must be sent. Returns None if the batch's outcome is unknown and a retry could
+    /// no longer be deduplicated. That happens after too many epochs, or after the producer id has changed.
     pub(crate) fn sequence_for<T>(&self, batch: &Batch<T>) -> Option<ProducerSequence> {
         let is_last = |it: BatchSequence| {
             batch.earlier.oldest_first.len() > EARLIER_EPOCHS_MAX

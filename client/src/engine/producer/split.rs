@@ -1,9 +1,9 @@
-//! Builds new batches from a batch that a broker does not accept, so that no record fails because of the other records
-//! in its batch.
+//! If a broker does not accept a batch, rebuilds it as new batches, so that no record fails because of the other
+//! records in its batch.
 //!
 //! A batch may be too large for its leader, because it was filled before the client knew the broker's or the topic's
-//! limit. A batch is also rebuilt if its topic is compacted and some of its records have no key, or if some of its
-//! records have expired.
+//! limit. A batch is also rebuilt if it contains expired records, or if it contains keyless records and the topic is
+//! compacted.
 
 use corelog_protocol::batch::{BatchView, NewRecord, PushError, Record};
 
@@ -17,8 +17,8 @@ use crate::engine::Effects;
 use crate::engine::cluster::context::{Context, FRAME_BYTES_HARD};
 
 impl<T> Producer<T> {
-    /// Splits a batch and puts the parts at the front of its queue. Fails the batch instead if it has only one record,
-    /// or if it may already be stored, because the broker could not deduplicate its parts.
+    /// Splits a batch and puts the parts at the front of its queue. Fails the batch instead if it has only one record.
+    /// Also fails the batch if it may already be stored, because the broker could not deduplicate the parts.
     pub(crate) fn split_or_fail(
         &mut self,
         cx: &mut Context,
@@ -65,8 +65,8 @@ impl<T> Producer<T> {
         self.fail(cx, at, keyless, flush, error, effects);
     }
 
-    /// Puts a copy of the batch without its expired records at the front of the queue. The batch must not be stored on
-    /// any broker.
+    /// Copies the batch, leaving out its expired records, and puts the copy at the front of the queue. Requires that no
+    /// broker has stored the batch.
     pub(crate) fn drop_expired(
         &mut self,
         cx: &mut Context,
@@ -116,8 +116,8 @@ impl<T> Producer<T> {
 }
 
 /// Returns builders for the first `count` records of a batch and for the rest, each with the index of its first record.
-/// A timestamp that is too far from the first timestamp in its part starts an additional part. Only records that are
-/// kept are copied and counted.
+/// If a record's timestamp is too far from the first timestamp in its part, that record starts an additional part. Only
+/// records that are kept are copied and counted.
 fn split(
     batch: &[u8],
     count: u32,

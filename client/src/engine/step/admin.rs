@@ -16,7 +16,8 @@ use crate::{Error, Refusal};
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum AdminRequest {
-    /// A message for any broker. If it has a `timeout_ms`, the engine sets that to the time until the deadline.
+    /// A message for any broker. If the message has a `timeout_ms` field, the engine sets that field to the time until
+    /// the deadline.
     Call(AdminCall),
     /// Asks for the identity under which a broker currently serves this client.
     Session,
@@ -28,9 +29,9 @@ pub enum AdminRequest {
     DeleteRecords { topic: String, partition: u32, before: Offset },
     /// A request to the coordinator of a consumer group.
     Group(Box<GroupRequest>),
-    /// A transaction request for the leader of a partition. This is a partition of `__transactions` for coordinator
-    /// requests, and any partition in the target lane for a write. The caller has already set the partition ids in the
-    /// request.
+    /// A transaction request for the leader of a partition. A coordinator request names a partition of
+    /// `__transactions`, and a write names any partition in the target lane. The caller has already set the partition
+    /// ids in the request.
     Transaction { topic: String, partition: u32, request: Box<TransactionMessage> },
     /// The lanes of a topic's partitions, from the engine's metadata. Waits until the metadata includes this partition.
     Layout { topic: String, partition: u32 },
@@ -61,7 +62,7 @@ pub enum AdminReply {
     Transaction(TransactionReply),
     /// Id and lane of each partition of a topic, indexed by partition number.
     Layout(Vec<(PartitionId, LaneId)>),
-    /// A group member's commit or leave has completed, or a queue worker's ack has.
+    /// A group member's commit or leave has completed, or a queue worker's ack has completed.
     Done,
 }
 
@@ -73,17 +74,17 @@ pub struct PartitionOffsets {
     pub log_start: Offset,
     /// High watermark: the offset after the last committed record.
     pub committed_end: Offset,
-    /// Last stable offset: the first offset of the oldest open transaction, or else the high watermark. Consumers that read
-    /// committed stop here.
+    /// Last stable offset: the first offset of the oldest open transaction, or else the high watermark. Read-committed
+    /// consumers stop here.
     pub stable_end: Offset,
-    /// Offset of the requested position. The end is the high watermark.
+    /// Offset of the requested position. If the position is the end, this is the high watermark.
     pub found: Offset,
     /// Number of offsets from the position to the end. For a position given as an offset, the count excludes deleted
     /// records, as well as markers and aborted records near the position. The backlog is therefore 0 for a consumer
     /// that has nothing left to read.
     pub backlog: u64,
-    /// How long ago the first record at or after the position was appended, by the leader's clock. Set only for a
-    /// position given as an offset or an append time, and only if there is a readable record.
+    /// Age of the first record at or after the position, measured from its append time on the leader's clock. Set only
+    /// for a position given as an offset or an append time, and only if there is a readable record.
     pub age: Option<Duration>,
     /// The timestamp of the record that was found, in ms since the Unix epoch. Set only for a position given as a
     /// timestamp, and only if there is a readable record.
@@ -110,9 +111,9 @@ impl AdminRequest {
         Self::Queue { topic: topic.into(), partition, request: Box::new(request) }
     }
 
-    /// Prepares a refused request for another attempt. A refused write of a coordinated transaction may still have left
-    /// its first batches in the log. The retry is therefore marked as sent before, so that a lane that has since
-    /// forgotten the producer does not store those batches again.
+    /// Prepares a refused request for another attempt. In a coordinated transaction, a refused write may still have
+    /// left its first batches in the log. The retry is therefore flagged as previously sent. That flag keeps the lane
+    /// from storing those batches again, even if the lane has since forgotten the producer.
     pub(crate) fn on_refused(&mut self) {
         if let Self::Transaction { request, .. } = self
             && let TransactionMessage::Write(write) = &mut **request

@@ -25,7 +25,7 @@ pub struct Config {
     pub credentials: Option<Credentials>,
     /// The address of the browser for which this client acts. Meant for the admin port. Default none.
     pub on_behalf_of: Option<IpAddr>,
-    /// Makes every connection ask for this shard, which then forwards the requests for other shards. Meant for tests.
+    /// Directs every connection to this shard, which then forwards the requests for other shards. Meant for tests.
     pub insist_on_shard: Option<ShardId>,
     /// Maximum size in bytes of a frame from the broker, including the control part and the payload. Default 16 MiB,
     /// which is also the hard limit.
@@ -39,8 +39,8 @@ pub struct Config {
     /// Request timeout, after which the connection is closed. The timeout restarts while the connection is transferring
     /// a large frame in either direction, or receiving acknowledgments. Default 30 s.
     pub request_nanos_max: u64,
-    /// How long a broker may stay silent while a reply is outstanding before the client suspects it and asks another
-    /// broker for the current leaders. Default 500 ms.
+    /// How long a broker may stay silent while a reply is outstanding. After this time, the client suspects the broker
+    /// and asks another broker for the current leaders. Default 500 ms.
     pub suspect_nanos: u64,
     /// If requests are in flight and no byte arrives for this long, the client tries a second connection. The client
     /// sends a ping after half this time. At least 1 ms. Default 1.2 s.
@@ -48,8 +48,8 @@ pub struct Config {
     /// Maximum age of a topic's metadata. Older metadata is still used, and refreshed in the background, so that added
     /// partitions are found. Kafka calls this `metadata.max.age.ms`. Default 60 s.
     pub topic_nanos_max: u64,
-    /// A consumer with more partitions than this has the broker watch them, and fetches only those that change. That
-    /// takes one more round trip than a long poll, but idle partitions cost nothing. Default 64.
+    /// If a consumer has more partitions than this, it asks the broker to watch them, and fetches only those that
+    /// change. Watching takes one more round trip than a long poll, but idle partitions cost nothing. Default 64.
     pub long_poll_partitions_max: usize,
     /// The client's rack, used by consumers that do not set their own: see [`ConsumerConfig::rack`]. Default none.
     pub rack: Option<String>,
@@ -65,8 +65,8 @@ pub struct ProducerConfig {
     pub durability: Durability,
     /// Time in ns that a batch waits for more records, unless the batch is full. Default 0.
     pub linger_nanos: u64,
-    /// Maximum time that a batch below 64 KiB accumulates records while an earlier batch of its partition is
-    /// unacknowledged, in ns. Batches thus grow with the load, and a lone record never waits. This is Nagle's algorithm
+    /// While an earlier batch of the partition is unacknowledged, a batch below 64 KiB accumulates records for at most
+    /// this time, in ns. Batches thus grow with the load, and a lone record never waits. This is Nagle's algorithm
     /// (RFC 896) with a time limit. Default 1 ms. With 0, a batch is sent as soon as the window has space.
     pub gather_nanos: u64,
     /// Latency objective in ns: 99 of 100 records should be delivered within this time. The engine only reports whether
@@ -76,11 +76,11 @@ pub struct ProducerConfig {
     /// Maximum batch size in bytes. Default 256 KiB. A larger record is sent in its own batch.
     pub batch_bytes_max: usize,
     /// Compression of batches. A batch that would not get smaller is sent uncompressed. Default none. Compression runs
-    /// on the thread that steps the engine. On one core of a shared virtual machine, 256 KiB of short JSON took 0.5 ms
-    /// with LZ4 (to 28 %) and 1.7 ms with Zstandard (to 19 %).
+    /// on the thread that steps the engine. On one core of a shared virtual machine, LZ4 compressed 256 KiB of short
+    /// JSON to 28 % in 0.5 ms, and Zstandard compressed it to 19 % in 1.7 ms.
     pub compression: Compression,
-    /// Maximum number of unacknowledged batches per partition, 1 to 5. Default 5, which is how many batches brokers
-    /// remember per producer to deduplicate retries.
+    /// Maximum number of unacknowledged batches per partition, 1 to 5. Default 5, because a broker remembers five
+    /// batches per producer to deduplicate retries.
     pub window_batches: usize,
     /// Maximum unacknowledged bytes per connection. Default 8 MiB. One batch can always be sent.
     pub window_bytes: usize,
@@ -145,8 +145,8 @@ impl Default for ProducerConfig {
 #[non_exhaustive]
 pub struct ConsumerConfig {
     /// Fetch budget: maximum bytes fetched and not yet taken, over all partitions of the consumer. Compressed batches
-    /// count with their compressed size, since they are decompressed when taken. Default 16 MiB. One batch may exceed
-    /// the budget.
+    /// are counted at their compressed size, since they are decompressed when taken. Default 16 MiB. One batch may
+    /// exceed the budget.
     pub ahead_bytes_max: usize,
     /// Maximum bytes per partition in one fetch, at least 1. Default 1 MiB.
     pub partition_bytes_max: u32,
@@ -156,9 +156,10 @@ pub struct ConsumerConfig {
     pub bytes_min: u32,
     /// What to do if a position is outside the partition's offset range. Default: report an error.
     pub out_of_range: OutOfRange,
-    /// Rack or zone of the consumer, matching the brokers' `cluster.rack`. If a replica is in this rack, partitions are
-    /// fetched from that replica, even if it is a follower. Followers serve the same records, up to a few hundred
-    /// milliseconds later. Default none. If the rack is unset or empty, partitions are fetched from their leaders.
+    /// Rack or zone of the consumer, matching the brokers' `cluster.rack`. If a partition has a replica in this rack,
+    /// the consumer fetches from that replica, even if it is a follower. Followers serve the same records, up to a few
+    /// hundred milliseconds later. Default none. If the rack is unset or empty, partitions are fetched from their
+    /// leaders.
     pub rack: Option<String>,
     /// Whether records of open and aborted transactions are returned. Default: they are not.
     pub isolation: Isolation,
@@ -272,8 +273,8 @@ impl Default for ConsumerConfig {
 pub enum Position {
     /// The oldest retained record.
     Beginning,
-    /// The end of the partition, so that only records committed from now on are read. For a consumer that reads
-    /// committed, the end is the last stable offset.
+    /// The end of the partition, so that only records committed from now on are read. For a read-committed consumer,
+    /// the end is the last stable offset.
     End,
     /// This offset, which must be within the partition or equal to its end.
     Offset(Offset),

@@ -14,7 +14,7 @@ pub struct Counters {
     pub batches_sent: u64,
     /// Batches that were sent again after a failed attempt.
     pub batches_retried: u64,
-    /// Producer epochs started because an abandoned batch left a gap in the sequence.
+    /// Number of producer epochs that began because an abandoned batch left a gap in the sequence.
     pub producer_epochs: u64,
     /// Records received for consumers, from leaders and followers.
     pub records_fetched: u64,
@@ -35,8 +35,8 @@ pub struct Counters {
     pub bytes_saved: u64,
     /// Bytes received over all connections.
     pub bytes_received: u64,
-    /// Socket reads that left a reply incomplete. While this is growing, a consumer that gets no records is on a slow
-    /// link, not stalled.
+    /// Socket reads that left a reply incomplete. If a consumer receives no records while this counter grows, its link
+    /// is slow rather than stalled.
     pub partial_reads: u64,
     /// Connection attempts, including failed ones.
     pub connects: u64,
@@ -45,6 +45,6 @@ pub struct Counters {
     /// Records of level `none` whose batch was refused. They also count as delivered, and producers are not notified of
     /// the refusal.
     pub records_refused_unanswered: u64,
-    /// Connections closed because the broker violated the protocol.
+    /// Connections that the client closed because the broker violated the protocol.
     pub protocol_errors: u64,
 }

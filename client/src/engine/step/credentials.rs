@@ -16,8 +16,8 @@ pub enum Credentials {
         user: String,
         /// The user's password.
         password: SecretString,
-        /// The source of nonces, different for each engine. The engine's seed is too short for nonces, and its
-        /// generator is predictable.
+        /// The source of nonces, different for each engine. The engine's seed is too short for nonces, and the engine's
+        /// random number generator is predictable.
         nonce_key: Secret,
     },
     /// OAUTHBEARER. The engine sends the token itself, so the driver must encrypt its connections.

@@ -18,14 +18,15 @@ use crate::{Durability, Error, Leader, StageTimes};
 #[derive(Debug)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum Event<'a> {
-    /// The connection is established, and under TLS the broker is verified. The engine sends its preamble and hello next.
+    /// The connection is established. With TLS, the broker has also been verified. The engine sends its preamble and
+    /// hello next.
     Connected { link: LinkId },
     /// Bytes were received. They may end anywhere within a frame. The engine copies the bytes that it keeps.
     Received { link: LinkId, bytes: &'a [u8] },
-    /// This many more of the bytes from [`Effect::Send`] were written to the socket.
+    /// The driver has written this many additional bytes from [`Effect::Send`] to the socket.
     ///
     /// Must be reported before `Closed`, and before the bytes of the reply. A request that was not sent in full cannot
-    /// have been executed, and is retried. If it was sent in full, the outcome is unknown.
+    /// have been executed, and is retried. A request that was sent in full has an unknown outcome.
     Sent { link: LinkId, bytes: u64 },
     /// The connection could not be established, was lost, or was closed by the broker.
     Closed { link: LinkId },
@@ -94,8 +95,8 @@ pub enum Effect<T> {
 /// Effects in the order in which they must be carried out. The driver drains and reuses the vector.
 pub type Effects<T> = Vec<Effect<T>>;
 
-/// Bytes to send: a short head, and for a produce request the batch. The engine keeps a reference to the batch until
-/// the batch's outcome is known. A driver sends both with one vectored write.
+/// Bytes to send: a short head, followed by the batch if this is a produce request. The engine keeps a reference to the
+/// batch until the batch's outcome is known. A driver sends the head and the batch with one vectored write.
 #[derive(Clone)]
 pub struct Outgoing {
     head: Head,
@@ -164,7 +165,7 @@ pub struct Delivered<T> {
     pub append_time_ms: i64,
     /// Leader that acknowledged the batch. None at level `none`.
     pub leader: Option<Leader>,
-    /// Time spent in each stage at the broker, if a record of the batch requested it.
+    /// Time spent in each stage at the broker, if the sender requested this for any record in the batch.
     pub stages: Option<StageTimes>,
     /// The driver's tokens, in the order of the records.
     pub tokens: Vec<T>,

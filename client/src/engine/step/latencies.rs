@@ -51,7 +51,7 @@ impl Latencies {
         used.map(|(number, count)| (Duration::from_nanos(top_of(number)), *count))
     }
 
-    /// The values that were added since an earlier copy of this histogram.
+    /// The values that were added after `earlier` was copied from this histogram.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let pairs = self.buckets.iter().zip(&earlier.buckets);

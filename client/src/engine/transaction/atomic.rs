@@ -12,11 +12,10 @@ use super::requests::{Requests, Route};
 use super::{Driver, HeldJob, Identity, Outcome};
 use crate::{Error, ErrorCode, Record, Refusal};
 
-/// A producer id that has been idle for this long is not reused, because idle producers are the first that brokers
-/// forget.
+/// A producer id that has been idle for this long is not reused, because brokers forget idle producers first.
 const IDLE_MAX: Nanos = Nanos::from_secs(60);
-/// Maximum age up to which a write is retried. A lane deduplicates retries for at least a day, and half of that is kept
-/// as a margin for jumps of the broker's clock.
+/// Maximum age up to which a write is retried. A lane deduplicates retries for at least a day, and half of that time is
+/// left as a margin in case the broker's clock jumps.
 const RETRY_AGE_MS_MAX: i64 = 12 * 3_600_000;
 /// A producer id is retired once it has a sequence in this many partitions.
 const PARTITIONS_MAX: usize = 4_096;
@@ -48,7 +47,7 @@ pub(super) struct AtomicCommit<D: Driver> {
     retry_until: Wall,
 }
 
-/// A client's producer ids that have no write in flight, with the most recently used last.
+/// A client's producer ids that have no write in flight. The most recently used id comes last.
 #[derive(Debug, Default)]
 pub(in crate::engine) struct AtomicIds(Vec<AtomicId>);
 
@@ -79,7 +78,7 @@ impl<D: Driver> AtomicWrite<D> {
         self
     }
 
-    /// Accepts a job if the write commits, and releases it otherwise.
+    /// Accepts a job if the write commits, and releases the job otherwise.
     pub fn accept(mut self, job: D::Job) -> Self {
         self.parts.add_job(job);
         self
@@ -136,8 +135,9 @@ impl<D: Driver> AtomicCommit<D> {
 
     /// Sends the write and returns its outcome.
     ///
-    /// Unless the write commits, dropping the write releases its jobs. This is safe even if the outcome is unknown: the
-    /// release and the write both end a job's lease, so whichever arrives second finds that the lease has ended.
+    /// If the write does not commit, its jobs are released when the write is dropped. This is safe even if the outcome
+    /// is unknown: the release and the write both end a job's lease, so whichever arrives second finds that the lease
+    /// has ended.
     pub async fn run(self, sent_before: bool) -> Outcome<D> {
         let requests = Requests::new(&self.driver).retry_until(self.retry_until);
         let answer = requests.change(&self.route, &self.write, sent_before).await;

@@ -27,7 +27,7 @@ pub trait Driver: Clone + Debug {
         timeout: Duration,
     ) -> impl Future<Output = Result<AdminReply, Error>> + use<Self>;
 
-    /// Calls the engine, and carries out its effects. The call must not use the driver.
+    /// Calls the engine, and carries out the resulting effects. The closure must not use the driver.
     fn with_engine<R>(
         &self,
         call: impl FnOnce(&mut Engine<Self::Token>, Now, &mut Effects<Self::Token>) -> R,
@@ -36,8 +36,8 @@ pub trait Driver: Clone + Debug {
     /// Whether both handles refer to the same engine.
     fn is_same(&self, other: &Self) -> bool;
 
-    /// A planted bug, which tests the simulator's checker: a retry forgets that an earlier attempt may have taken
-    /// effect. Only the simulator overrides this method, so an application's client cannot have the bug.
+    /// A planted bug that tests the simulator's checker. With this bug, a retry ignores that an earlier attempt may
+    /// have taken effect. Only the simulator overrides this method, so an application's client cannot have the bug.
     #[doc(hidden)]
     fn is_retry_bug_planted(&self) -> bool {
         false
@@ -52,6 +52,6 @@ pub trait HeldJob: Debug {
     /// Partition, offset and lease.
     fn receipt(&self) -> Receipt;
 
-    /// Discards the job without an ack, because its transaction decides its outcome.
+    /// Discards the job without an ack, because the transaction decides the job's outcome.
     fn forget(self);
 }

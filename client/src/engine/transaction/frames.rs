@@ -50,7 +50,7 @@ impl Limits {
         Self { parts_bytes, batch_bytes, compression }
     }
 
-    /// Lets a batch fill the frame, for a write that cannot be continued by another.
+    /// Lets a batch fill the whole frame. Used when all parts must fit into a single write.
     pub fn with_largest_batches(self) -> Self {
         Self { batch_bytes: self.parts_bytes - PART_BYTES, ..self }
     }
@@ -109,7 +109,7 @@ impl Framer {
         Ok(writes)
     }
 
-    /// Builds the batches of one partition. Each of them fits an empty write.
+    /// Builds the batches of one partition. Each batch is small enough to fit into an empty write.
     fn build_batches(
         &mut self,
         partition: PartitionId,

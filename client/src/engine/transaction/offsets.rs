@@ -65,8 +65,8 @@ impl<D: Driver> GroupOffsets<D> {
         Ok(())
     }
 
-    /// Checks the claim one last time. From now on the commit may have been sent, so dropping this value no longer
-    /// counts as an abort, and only [`Self::end`] reports an outcome to the member.
+    /// Checks the claim one last time. After this call, the commit may have been sent. Dropping this value then no
+    /// longer counts as an abort, and only [`Self::end`] reports an outcome to the member.
     pub fn begin_commit(&mut self) -> Result<(), Error> {
         self.membership.act(|member| member.begin_commit(&self.claim)).ok_or(LEFT)??;
         self.is_committing = true;

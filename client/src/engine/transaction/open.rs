@@ -57,13 +57,13 @@ impl<'a, D: Driver> Transaction<'a, D> {
         self.parts.add_record(self.producer.driver(), record, self.bytes_max)
     }
 
-    /// Accepts a job if the transaction commits, and releases it otherwise.
+    /// Accepts a job if the transaction commits, and releases the job otherwise.
     pub fn accept(&mut self, job: D::Job) {
         self.parts.add_job(job);
     }
 
-    /// Commits all records that a group member has returned so far, if the transaction commits. `driver` is the
-    /// member's driver.
+    /// If the transaction commits, also commits the offsets of all records that a group member has returned so far.
+    /// `driver` is the member's driver.
     pub fn commit_offsets(&mut self, driver: &D, member: ConsumerId) {
         let consumer = Membership { driver: driver.clone(), id: member };
         let claimed = match &mut self.offsets {
@@ -73,7 +73,7 @@ impl<'a, D: Driver> Transaction<'a, D> {
         self.failure = self.failure.take().or(claimed.err());
     }
 
-    /// Stores the records and acceptances so far.
+    /// Stores the records and job acceptances that have been added so far.
     ///
     /// # Errors
     /// As for [`crate::transaction::Transaction::flush`].
@@ -89,8 +89,8 @@ impl<'a, D: Driver> Transaction<'a, D> {
             Err(cause) => Outcome::Aborted(cause),
         };
         if let Outcome::Aborted(_) = outcome {
-            // The transaction can no longer commit, even if this abort fails. The reply to the abort distinguishes a
-            // timeout from being fenced by a successor.
+            // The transaction can no longer commit, even if this abort fails. The reply to the abort shows whether the
+            // transaction timed out or a successor fenced the producer.
             _ = self.producer.abort().await;
             if self.producer.is_fenced() {
                 return Outcome::Fenced;
@@ -116,7 +116,7 @@ impl<'a, D: Driver> Transaction<'a, D> {
             offsets.inspect(|offsets| offsets.end(ClaimEnd::Committed));
             return Ok(None);
         };
-        // The queues have staged the jobs, and finish or release the jobs when the transaction ends.
+        // The queues have staged the jobs, and will finish or release them when the transaction ends.
         self.parts.take_jobs().into_iter().for_each(HeldJob::forget);
         Ok(Some(CoordinatedCommit { decision: self.producer.begin_commit(identity), offsets }))
     }
@@ -125,8 +125,8 @@ impl<'a, D: Driver> Transaction<'a, D> {
         if let Some(failure) = &self.failure {
             return Err(failure.clone());
         }
-        // If the future is dropped during the write, the parts that it has taken are lost. Set an error in advance, so
-        // that the transaction cannot commit without them.
+        // If the future is dropped during the write, the parts that the write has taken are lost. Set an error in
+        // advance, so that the transaction cannot commit without them.
         self.failure = Some(CANCELED);
         let result = self.write_parts(with_offsets).await;
         self.failure = result.clone().err();

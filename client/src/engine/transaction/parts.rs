@@ -19,7 +19,7 @@ pub(super) struct Parts<D: Driver> {
     bytes: usize,
     /// The jobs are held until the transaction ends, which keeps their leases alive. Dropping a job releases it.
     jobs: Vec<D::Job>,
-    /// Number of jobs whose acceptance has been taken for sending.
+    /// Number of jobs whose acceptances have already been taken from here to be sent.
     jobs_taken: usize,
 }
 
@@ -119,7 +119,8 @@ impl<D: Driver> Parts<D> {
         for (topic, records) in std::mem::take(&mut self.records) {
             let highest = records.iter().filter_map(|record| record.partition).max();
             let layout = requests.layout(&topic, highest.unwrap_or(0)).await?;
-            // Records with a fixed partition determine the lanes first. Keyless records are handled below.
+            // Handle the records with a fixed partition first, because they determine the lanes. Keyless records are
+            // handled below.
             for number in records.iter().filter_map(|record| record.fixed_partition(layout.len())) {
                 let (_, lane) = layout[number as usize];
                 lanes.parts_in(lane, &topic, number);
@@ -155,7 +156,7 @@ impl OwnedRecord {
         }
     }
 
-    /// The partition that the application or the key has chosen.
+    /// The partition that the application has chosen, or that the key determines.
     fn fixed_partition(&self, partitions: usize) -> Option<u32> {
         self.partition.or_else(|| Some(partition_of_key(self.key.as_ref()?, partitions as u32)))
     }

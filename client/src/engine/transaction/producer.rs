@@ -1,5 +1,5 @@
-//! The holder of a transactional id. Every transaction has its own epoch, which is returned when the previous
-//! transaction ends.
+//! The holder of a transactional id. Every transaction has its own epoch, which the coordinator returns when the
+//! previous transaction ends.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -37,7 +37,7 @@ pub struct TransactionalProducer<D> {
 enum State<D> {
     /// Nothing has been written in this epoch.
     Ready(Identity),
-    /// A write in this epoch may have arrived, but no commit can have arrived.
+    /// A write in this epoch may have reached a broker, but a commit cannot have.
     Written(Identity),
     /// The commit may have been sent.
     Committing(Arc<Decision<D>>),
@@ -52,7 +52,7 @@ struct Coordinator<D> {
 }
 
 /// The commit of one epoch, and its result once known. The coordinator remembers only the last outcome, so the producer
-/// and a `PendingCommit` share this value, and whichever learns the result first stores it for the other.
+/// and a `PendingCommit` share this value. Whichever learns the result first stores it for the other.
 #[derive(Debug)]
 pub(super) struct Decision<D> {
     coordinator: Coordinator<D>,
@@ -70,15 +70,16 @@ pub(super) enum Verdict {
 }
 
 impl TransactionalConfig {
-    /// Creates a config with the given id, which is 1 to 1,024 bytes long. The id must stay the same when its process
-    /// restarts, and differ from the id of every other process.
+    /// Creates a config with the given id, which must be 1 to 1,024 bytes long. The id must stay the same when the
+    /// process restarts, and must differ from the id of every other process.
     #[must_use]
     pub fn new(id: &str) -> Self {
         Self { id: id.into(), timeout: Duration::from_secs(60) }
     }
 
     /// Sets the time from a transaction's first write until the coordinator aborts it: 1 ms to one hour. Default: 60 s.
-    /// Consumers of the transaction's partitions are blocked for this long if the producer dies without a successor.
+    /// If the producer dies without a successor, the consumers of the transaction's partitions are blocked for this
+    /// long.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
@@ -185,7 +186,8 @@ impl<D: Driver> TransactionalProducer<D> {
         }
     }
 
-    /// Notes that the commit may be sent. From now on the producer aborts this epoch only after a verdict.
+    /// Notes that the commit may be sent. From now on the producer aborts this epoch only after the commit's verdict is
+    /// known.
     pub(super) fn begin_commit(&mut self, identity: Identity) -> Arc<Decision<D>> {
         let coordinator = self.coordinator.clone();
         let decision = Arc::new(Decision { coordinator, identity, verdict: OnceLock::new() });
@@ -264,8 +266,8 @@ impl<D: Driver> Decision<D> {
 }
 
 impl Verdict {
-    /// Classifies a failed commit, including that of an atomic write. Returns the error if a retry may still reveal the
-    /// outcome.
+    /// Classifies the failed commit of a transaction or an atomic write. Returns the error if a retry may still reveal
+    /// the outcome.
     pub fn of_failure(Failure { error, is_in_doubt }: Failure) -> Result<Self, Error> {
         match error.code() {
             _ if !is_in_doubt => Ok(Self::Aborted(error)),

@@ -20,8 +20,8 @@ use crate::{Error, ErrorCode, Refusal};
 /// Timeout for one attempt. Brokers hold a request for up to 3 s. The next attempt goes to whichever leader is known by
 /// then.
 pub(super) const ATTEMPT_MAX: Duration = Duration::from_secs(5);
-/// Extra time that an attempt gets for each byte of its batches, which is enough at 80 kbit/s. Otherwise, a large write
-/// over a slow link would be resent again and again, and never arrive in time.
+/// Extra time that an attempt gets for each byte of its batches. This is enough for a link of 80 kbit/s. Otherwise, a
+/// large write over a slow link would be resent again and again, and never arrive in time.
 const ATTEMPT_NANOS_PER_BYTE: u64 = 100_000;
 /// Backoff between attempts.
 const BACKOFF: Backoff =
@@ -111,8 +111,8 @@ impl<D: Driver> Requests<D> {
             && self.driver.request(AdminRequest::Sleep, pause).await.is_ok()
     }
 
-    /// Retries a request while its error is temporary or indefinite. `build` receives whether an earlier attempt is in
-    /// doubt.
+    /// Retries a request while its error is temporary or indefinite. The argument of `build` is true if an earlier
+    /// attempt is in doubt.
     async fn repeat(
         &self,
         mut is_in_doubt: bool,

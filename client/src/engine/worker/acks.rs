@@ -42,8 +42,8 @@ impl PendingAck {
         cause == LeaseEnd::Answered && self.unknown.is_some() && self.ack.action.is_final()
     }
 
-    /// The error to report to the application. After an unknown outcome, the ack has definitely failed only if the
-    /// lease is known to have ended.
+    /// The error to report to the application. If an earlier attempt had an unknown outcome, the error is definite only
+    /// if the lease is known to have ended.
     fn error(&self, error: Error) -> Error {
         match error {
             Error::LeaseEnded { cause, .. } if cause != LeaseEnd::Unknown => error,

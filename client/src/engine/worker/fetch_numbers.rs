@@ -1,7 +1,7 @@
-//! Numbers a worker's fetches from one partition, so that the worker can report those whose replies were lost.
+//! Numbers a worker's fetches from one partition, so that the worker can report any fetch whose reply was lost.
 //!
-//! A leader may have committed a lease whose reply never arrived. The worker then reports the fetch, and the jobs
-//! return to their queue immediately, without counting as a failed delivery.
+//! A leader may commit a lease even though its reply never reaches the worker. The worker then reports the fetch, and
+//! the jobs return to their queue immediately, and the lost delivery does not count as a failure.
 
 use std::ops::Range;
 

@@ -1,7 +1,7 @@
-//! The jobs that the application holds. The worker renews their leases until they are acked or detached.
+//! The jobs that the application holds. The worker renews their leases until the jobs are acked or detached.
 //!
-//! All times are on the client's clock. The worker measures a lease from the moment it made the request, so the actual
-//! lease lasts at least as long as the worker assumes.
+//! All times are on the client's clock. The worker measures a lease from the time of the request, so the actual lease
+//! lasts at least as long as the worker assumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,8 +16,8 @@ const RENEWAL_NANOS_MAX: u64 = 1_000 * MILLIS;
 #[derive(Debug, Default)]
 pub(super) struct Held {
     jobs: BTreeMap<Receipt, HeldJob>,
-    /// The isolated job, if one is held: a job that may have crashed earlier workers. Brokers give a worker only one
-    /// such job at a time.
+    /// The isolated job, if the application holds one. A job is isolated if it may have crashed earlier workers.
+    /// Brokers give a worker only one such job at a time.
     isolated: Option<Receipt>,
     /// When the next batch of renewals is due. `None` if the worker held no job at the time of the previous batch.
     renew_at: Option<Monotonic>,
@@ -25,8 +25,8 @@ pub(super) struct Held {
     watchers: BTreeMap<RequestId, Receipt>,
     /// Lower bound on the time at which the first watched lease ends.
     watch_at: Option<Monotonic>,
-    /// Jobs whose detachment has not been reported to the broker yet. An ack often follows immediately, which makes
-    /// that request unnecessary.
+    /// Jobs whose detachment has not been reported to the broker yet. An ack often follows immediately, which makes the
+    /// report unnecessary.
     detached: BTreeSet<Receipt>,
     /// When the jobs in `detached` are reported to the broker.
     detach_at: Monotonic,
@@ -126,7 +126,8 @@ impl Held {
                 self.isolated.take_if(|isolated| *isolated == receipt);
                 continue;
             }
-            // Jobs that need a renewal soon are included now, so batches of renewals are at least half a period apart.
+            // Also include the jobs that will need a renewal soon, so that batches of renewals are at least half a
+            // period apart.
             let (period, stale_at) = (job.terms.renewal_nanos(), job.terms.stale_at());
             let mut next = now.after(period);
             if stale_at <= now.after(period / 2) || job.is_renewed_by_hand(now) {
@@ -158,7 +159,7 @@ impl Held {
         self.watchers.remove(&call).is_some()
     }
 
-    /// Takes the calls whose lease has ended, or may have.
+    /// Takes the calls whose lease has ended or may have ended.
     pub fn take_watchers(&mut self, now: Monotonic) -> Vec<RequestId> {
         if self.watch_at.take_if(|at| *at <= now).is_none() {
             return Vec::new();

@@ -1,7 +1,8 @@
 //! Queue workers.
 //!
-//! A worker watches every partition, which leases nothing, and fetches from one that has records. It does both only
-//! while the application is waiting, so no record sits at a busy worker while another worker is idle.
+//! A worker watches every partition, and fetches from a partition that has records. A watch leases nothing. The worker
+//! watches and fetches only while the application is waiting, so no record waits at a busy worker while another worker
+//! is idle.
 //!
 //! `state` has the application-facing side, `requests` the broker-facing side, `acks` the acks that have not been sent
 //! yet, and `held` the jobs whose leases the worker renews.
@@ -24,7 +25,7 @@ pub(super) use state::WorkerState;
 use super::ConsumerId;
 use crate::{Error, Offset};
 
-/// Identifies a queue, and holds the settings with which it is created.
+/// Identifies a queue, and holds the settings with which the queue is created.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct QueueConfig {
@@ -36,8 +37,8 @@ pub struct QueueConfig {
     /// If a non-default setting here differs from the queue's, the worker's first wait fails with
     /// [`Error::QueueSettingsDiffer`].
     pub settings: QueueSettings,
-    /// How long the worker keeps renewing a job's lease. The lease then expires, which frees the job if its handler
-    /// hangs. Default: one hour.
+    /// How long the worker keeps renewing a job's lease. The lease then expires, so that a hung handler cannot hold the
+    /// job forever. Default: one hour.
     pub processing_max: Duration,
 }
 
@@ -50,15 +51,15 @@ pub enum Ack {
     /// Redelivers the record after this delay, which is at most 49 days. None means the queue's backoff.
     Release(Option<Duration>),
     /// Like a release with the queue's backoff. If this was the record's last delivery, the first 200 bytes of this
-    /// reason are stored in its dead letter.
+    /// reason are stored in the record's dead letter.
     Fail(String),
-    /// Makes the record a dead letter, with the first 200 bytes of this reason.
+    /// Makes the record a dead letter, and stores the first 200 bytes of this reason with it.
     Reject(String),
     /// Keeps the lease for this long from now, at most 12 hours. None means the queue's lease time.
     Renew(Option<Duration>),
     /// Gives the record back untouched. This delivery does not count.
     Return,
-    /// Lets the lease outlive this worker. It then ends only with an ack, or at its deadline.
+    /// Lets the lease outlive this worker. The lease then ends only with an ack, or at its deadline.
     Detach,
 }
 

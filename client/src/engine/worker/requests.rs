@@ -21,14 +21,13 @@ use crate::{Error, ErrorCode, Refusal};
 /// Request timeout. A leader replies within 3.4 s, even if it cannot commit.
 const REQUEST_NANOS: u64 = 4_000 * MILLIS;
 const WATCH_MS_MAX: u64 = 2_000;
-/// In a queue with more partitions than this, each watch that finds nothing doubles the wait of the next, up to a
-/// minute.
+/// If a queue has more partitions than this, the wait doubles after each watch that finds nothing, up to a minute.
 const SHORT_WATCHES_MAX: usize = 8;
 const LONG_WATCH_MS_MAX: u32 = 60_000;
 /// Backoff for a partition after a failed request.
 const PAUSE_NANOS: u64 = 100 * MILLIS;
-/// How long a worker keeps fetching from one partition before it moves on. Staying lets its acks and its next fetch
-/// share one fsync.
+/// How long a worker keeps fetching from one partition before it moves on. While the worker stays on a partition, its
+/// acks and its next fetch can share one fsync.
 const TURN_NANOS: u64 = 50 * MILLIS;
 /// Maximum interval between checks for new partitions.
 const DESCRIBE_NANOS_MAX: u64 = 5_000 * MILLIS;
@@ -38,7 +37,7 @@ const DESCRIBE_NANOS_MAX: u64 = 5_000 * MILLIS;
 pub(super) struct Source {
     state: SourceState,
     not_before: Monotonic,
-    /// The end of a backoff that applies only to fetches, because renewals must not be delayed.
+    /// The end of the fetch backoff. This backoff applies only to fetches, because renewals must not be delayed.
     fetch_not_before: Monotonic,
     failing_since: Option<Monotonic>,
     fetches: FetchNumbers,
@@ -140,8 +139,8 @@ impl<T> Worker<'_, T> {
         self.state.acks.has_unsent(partition).then_some(at)
     }
 
-    /// Reports lost fetches to the partitions for which no other request has carried the report. Returns the time at
-    /// which the next report is due.
+    /// Reports each partition's lost fetches, unless another request has already carried the report. Returns the time
+    /// at which the next report is due.
     fn report_lost_fetches(&mut self) -> Option<Monotonic> {
         let mut next = None;
         for partition in self.state.unreported.keys().copied().collect::<Vec<_>>() {
@@ -171,7 +170,7 @@ impl<T> Worker<'_, T> {
     }
 
     /// The earliest time at which a partition's acks may be sent. Acks linger only while the application is busy,
-    /// because it may soon fetch again, and the fetch can then carry them.
+    /// because the application may soon fetch again, and the fetch can then carry them.
     fn acks_due_at(&self, partition: u32) -> Monotonic {
         let linger_until = self.state.acks.linger_until;
         let at = if self.state.demand == Demand::None { linger_until } else { self.cx.now };
@@ -404,9 +403,9 @@ impl<T> Worker<'_, T> {
         let length = u64::from(reply.lease_ms) * MILLIS;
         let (length_ms, is_isolated) = (reply.lease_ms, reply.is_isolated);
         let terms = Terms { length_ms, ends_at: began_at.after(length), is_isolated };
-        // A record is handed to the application only while there is still time to renew its lease. The connection may
-        // have closed in the meantime, in which case the broker keeps the lease only for the worker's grace period, so
-        // use the shorter of the two times.
+        // Hand a record to the application only while there is still time to renew its lease. If the connection has
+        // closed in the meantime, the broker keeps the lease only for the worker's grace period. Use the shorter of the
+        // lease time and the grace period.
         let safe_nanos = length.min(u64::from(WORKER_GRACE_MS) * MILLIS) / 4 * 3;
         let return_at = began_at.after(safe_nanos).min(now.after((length / 4).max(PAUSE_NANOS)));
         let first_at = self.state.fetched.partition_point(|other| other.return_at <= return_at);
@@ -436,7 +435,8 @@ impl<T> Worker<'_, T> {
             }
             let QueueConfig { topic, queue, .. } = &self.state.config;
             let cause = refusal.filter(|cause| !pending.has_succeeded_before(*cause));
-            // The application may not wait for its acks, and would otherwise never learn that a job is running twice.
+            // Log a warning, because an application that does not wait for its acks would otherwise never learn that a
+            // job is running twice.
             if let Some(cause @ (LeaseEnd::Expired | LeaseEnd::WorkerGone)) = cause
                 && pending.ack.action == AckAction::Accept
             {

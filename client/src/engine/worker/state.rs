@@ -14,8 +14,8 @@ use crate::engine::cluster::context::Context;
 use crate::engine::step::time::{MILLIS, nanos};
 use crate::engine::{AdminReply, ConsumerId, Effect, Effects, Monotonic, RequestId};
 
-/// Maximum time that acks wait for the application's next fetch, to share its round trip and its fsync. A much shorter
-/// time would cost two timer system calls for every record.
+/// Maximum time that acks wait for the application's next fetch, so that they can share that fetch's round trip and
+/// fsync. A much shorter time would cost two timer system calls for every record.
 const LINGER_NANOS_MAX: u64 = 25 * MILLIS;
 
 /// Access to a queue worker for the duration of one call of [`Engine::worker`](crate::engine::Engine::worker).
@@ -38,11 +38,11 @@ pub(crate) struct WorkerState {
     /// The state of each partition, indexed by partition number.
     pub(super) sources: Vec<Source>,
     pub(super) in_flight: BTreeMap<RequestId, InFlight>,
-    /// Records that the application has not taken, ordered by the time at which they are given back.
+    /// Records that the application has not taken yet, ordered by the time at which the worker will give them back.
     pub(super) fetched: VecDeque<Fetched>,
     pub(super) held: Held,
-    /// The partitions whose lost fetches have not been reported yet. A worker that is shutting down stops trying at the
-    /// given time.
+    /// The partitions whose lost fetches have not been reported yet. A worker that is shutting down stops trying to
+    /// report them at the given time.
     pub(super) unreported: BTreeMap<u32, Monotonic>,
     pub(super) error: Option<QueueError>,
     pub(super) acks: Acks,
@@ -52,12 +52,12 @@ pub(crate) struct WorkerState {
     pub(super) drains: Vec<RequestId>,
     /// A drain abandons the outstanding acks at this time. If None, each ack gets the request timeout.
     pub(super) drain_deadline: Option<Monotonic>,
-    /// Why the first ack was abandoned during a drain. The drain fails with this error.
+    /// The reason why a drain abandoned its first ack. The drain fails with this error.
     pub(super) abandoned: Option<Error>,
     /// The partition that the worker tries first when it fetches, and the time at which this preference ends.
     pub(super) turn: (u32, Monotonic),
-    /// Whether the worker has seen its queue exist. If such a queue disappears, it must have been deleted deliberately,
-    /// so the worker does not recreate it.
+    /// Whether the worker has confirmed that its queue exists. If the queue then disappears, it must have been deleted
+    /// deliberately, so the worker does not recreate it.
     pub(super) has_seen_queue: bool,
     /// Time of the next check for new partitions.
     pub(super) describe_at: Monotonic,
@@ -159,8 +159,8 @@ impl WorkerState {
 }
 
 impl<T> Worker<'_, T> {
-    /// Takes up to `count` records, at least one and at most 1,000. None means that records have been requested, and
-    /// [`Effect::Readable`] follows.
+    /// Takes up to `count` records, at least one and at most 1,000. None means that the worker has requested records
+    /// from a broker, and that [`Effect::Readable`] follows.
     pub fn take(&mut self, count: usize) -> Option<Result<Vec<Leased>, QueueError>> {
         if self.state.is_stopping() {
             return None;
@@ -214,7 +214,7 @@ impl<T> Worker<'_, T> {
         request
     }
 
-    /// Like [`Ack::Detach`], but costs no request if an ack for the record follows immediately.
+    /// Like [`Ack::Detach`], but sends no request if an ack for the record follows immediately.
     pub fn detach(&mut self, receipt: Receipt) {
         let at = self.cx.now.after(self.state.linger_nanos());
         self.state.held.detach(receipt, at);
@@ -238,7 +238,7 @@ impl<T> Worker<'_, T> {
         self.state.held.ends_at(receipt).is_none()
     }
 
-    /// Whether the application holds a record that may have killed earlier workers.
+    /// Whether the application holds a record that may have crashed earlier workers.
     #[must_use]
     pub fn holds_isolated(&self) -> bool {
         self.state.held.has_isolated()
@@ -287,7 +287,8 @@ impl<T> Worker<'_, T> {
         self.state.demand = Demand::Ending;
     }
 
-    /// Gives back the records that arrived after the application had stopped waiting, and that it has not asked for since.
+    /// Gives back the records that arrived after the application had stopped waiting, unless the application has asked
+    /// for records again.
     pub(super) fn return_unclaimed(&mut self) {
         let is_stopping = self.state.is_stopping();
         while let Some(Fetched { leased: (receipt, _), .. }) =
@@ -297,7 +298,7 @@ impl<T> Worker<'_, T> {
         }
     }
 
-    /// Renews or detaches the leases that are due, and notifies the watchers of those that have ended.
+    /// Renews or detaches the leases that are due, and notifies the watchers of any lease that has ended.
     pub(super) fn keep_leases(&mut self) {
         let now = self.cx.now;
         let detached_by = if self.state.is_stopping() { Monotonic::NEVER } else { now };
@@ -313,7 +314,7 @@ impl<T> Worker<'_, T> {
                 tracing::warn!(topic, queue, %receipt, ?processing_max, "a job is taking too long, and its \
                     lease will expire");
             }
-            // Detach the overdue jobs. The fault lies with the job, so the broker must not take the expiry of its lease
+            // Detach the overdue jobs. The fault lies with the job, so the broker must not interpret the expired lease
             // as a sign that the worker has died.
             detached.extend(due.overdue);
         }

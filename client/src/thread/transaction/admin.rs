@@ -60,7 +60,8 @@ impl AsyncAdmin {
         })
     }
 
-    /// Aborts the open transaction of an id, as its timeout would. Returns whether one was open. The producer is not fenced.
+    /// Aborts an id's open transaction, as if the transaction had timed out. Returns whether a transaction was open.
+    /// The producer is not fenced.
     ///
     /// # Errors
     /// As for [`describe_transaction`](Self::describe_transaction).
@@ -85,9 +86,9 @@ impl AsyncAdmin {
         self.ask_producers(topic, partition, ProducerId::NONE).await
     }
 
-    /// Ends the transaction that a producer has open in a partition, and waits until the partition has its marker.
-    /// Returns whether one was open. The transaction is aborted in all lanes, unless its commit has already been
-    /// decided.
+    /// Ends a producer's open transaction in a partition, and waits until the transaction's marker is in the partition.
+    /// Returns whether a transaction was open. The transaction is aborted in all lanes, unless its commit has already
+    /// been decided.
     ///
     /// # Errors
     /// [`Error::DeadlineExceeded`] if the transaction is still open after the timeout. Otherwise as for

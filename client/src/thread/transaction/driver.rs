@@ -81,8 +81,8 @@ mod tests {
     use crate::transaction::TransactionError;
     use crate::{AsyncClient, Client, Record};
 
-    /// The transaction logic is generic over its driver, so whether its futures are `Send` has to be checked with this
-    /// driver.
+    /// The transaction logic is generic over its driver, so this concrete driver is needed to check that the logic's
+    /// futures are `Send`.
     #[test]
     fn transactions_can_move_to_another_thread() {
         let builder = Client::builder().address("127.0.0.1:1");

@@ -20,7 +20,7 @@ pub struct Transaction<'a> {
 }
 
 impl Transaction<'_> {
-    /// Adds a copy of a record. An unknown topic or a refused record fails the next flush, or the commit.
+    /// Adds a copy of a record. If the topic is unknown or the record is refused, the next flush or the commit fails.
     ///
     /// # Errors
     /// [`Error::Full`] if the unsent records have reached the client's memory budget: flush, and send the record again.
@@ -43,8 +43,9 @@ impl Transaction<'_> {
     ///
     /// The commit fails with [`TransactionError::Aborted`] in these cases:
     /// - The consumer does not use [`Commits::Manual`](crate::group::Commits::Manual).
-    /// - The consumer has lost or released a partition with records that it returned but did not commit.
-    /// - The consumer has not been rewound since a transaction with its offsets failed.
+    /// - The consumer has returned records from a partition, and then lost or released the partition before they were
+    ///   committed.
+    /// - A transaction with the consumer's offsets has failed, and the consumer has not been rewound since.
     /// - The transaction already contains another consumer's offsets.
     pub fn commit_offsets(&mut self, consumer: &Membership) -> &mut Self {
         self.logic.commit_offsets(&consumer.inner, consumer.id);
@@ -89,8 +90,8 @@ impl Transaction<'_> {
     /// Aborts the transaction, and waits up to 5 s for the coordinator to store the abort.
     ///
     /// # Errors
-    /// Fails if the coordinator does not respond. The transaction still has no effect, but consumers wait for it until
-    /// the producer's next transaction, or until it times out.
+    /// Fails if the coordinator does not respond. The transaction still has no effect, but it blocks consumers until it
+    /// times out or the producer starts its next transaction.
     pub async fn abort(self) -> Result<(), Error> {
         self.logic.abort().await
     }

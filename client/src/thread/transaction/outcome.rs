@@ -49,7 +49,7 @@ impl PendingCommit {
     }
 
     /// Retries the commit for up to the client's delivery timeout. The transaction takes effect at most once. An atomic
-    /// write is not retried after 12 hours, since its lane may have forgotten it.
+    /// write that is more than 12 hours old is not retried, since its lane may have forgotten it.
     ///
     /// # Errors
     /// [`TransactionError::Aborted`], [`TransactionError::Indeterminate`], or [`TransactionError::Unknown`] again.

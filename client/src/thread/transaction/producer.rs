@@ -9,7 +9,7 @@ use crate::thread::{AsyncClient, Client, Inner};
 
 /// Runs transactions under a transactional id, one after the other.
 ///
-/// This loop turns each order into exactly one invoice, through crashes and rebalances:
+/// This loop turns each order into exactly one invoice, despite crashes and rebalances:
 ///
 /// ```no_run
 /// use corelog::group::{Commits, GroupConfig};
@@ -59,7 +59,7 @@ impl Client {
 
 impl AsyncClient {
     /// Takes over a transactional id, and fences its previous producer. Returns once that producer's last transaction
-    /// has ended in all lanes, aborting it if it is still open.
+    /// has ended in all lanes. If that transaction is still open, it is aborted.
     ///
     /// # Errors
     /// - [`Error::InvalidArgument`] if the id or the timeout is out of bounds.

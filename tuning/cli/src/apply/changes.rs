@@ -16,8 +16,8 @@ use crate::{files, text};
 pub struct Change {
     pub setting: Setting,
     pub before: String,
-    /// The value to write. `None` for a setting that is only saved, because the kernel may reset it as a side effect of
-    /// the next change in the list. A revert restores such a setting after undoing that change.
+    /// The value to write. `None` if the setting's current value is only saved. It is saved because the next change in
+    /// the list may cause the kernel to reset the setting. A revert restores such a setting after undoing that change.
     pub after: Option<String>,
 }
 

@@ -33,7 +33,7 @@ pub fn drop_ins(other_cores: &[usize]) -> [(String, String); 4] {
     })
 }
 
-/// Fails if installed drop-ins keep this process off the shards' cores, because the tuner would then plan and measure
+/// Fails if the installed drop-ins keep this process off the shards' cores. The tuner would otherwise plan and measure
 /// only on the remaining cores.
 pub fn require_no_fence(host: &Host) -> Result<()> {
     let list = host.tree.field(&format!("etc/{}", drop_in_path("user.slice")), "AllowedCPUs=");
@@ -48,8 +48,8 @@ pub fn require_no_fence(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// Formats cores as a hexadecimal mask. The mask has the same digit count and commas as `present`, the kernel's current
-/// value, so that reading it back returns exactly the text that was written.
+/// Formats cores as a hexadecimal mask. The mask has the same digit count and commas as `present`, which is the
+/// kernel's current value. Reading the mask back then returns exactly the text that was written.
 pub fn mask(cores: &[usize], present: &str) -> String {
     let mut position = present.chars().filter(|letter| *letter != ',').count();
     let mut mask = String::new();

@@ -99,7 +99,8 @@ impl Journal {
         self.undo(0)
     }
 
-    /// Undoes all changes but the first `kept`. A change that cannot be undone is skipped, and stays in the journal.
+    /// Undoes all changes except the first `kept` ones. A change that cannot be undone is skipped, and stays in the
+    /// journal.
     fn undo(&mut self, kept: usize) -> Result<Vec<String>> {
         let (mut lines, mut failed) = (Vec::new(), Vec::new());
         let undone = self.saved.changes.split_off(kept);

@@ -1,4 +1,4 @@
-//! `apply` and `revert`: configure the host according to a layout's `[host]` table, and undo that.
+//! `apply` configures the host according to a layout's `[host]` table, and `revert` undoes those changes.
 
 mod changes;
 mod fence;
@@ -47,7 +47,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
     let (layout, host) = Layout::read_with_host(&arguments.layout, root, &[])?;
     // Make sure that the scheduler is set on the right disk. A missing directory would resolve to its parent's disk,
-    // and an empty list to the working directory's disk.
+    // and an empty list would resolve to the working directory's disk.
     if layout.host.scheduler.is_some() && host.tree.is_live() {
         let data = &layout.host.data;
         if data.is_empty() || !data.iter().all(|path| path.is_dir()) {

@@ -70,13 +70,13 @@ fn unit(program: &Path, layout: &Layout) -> String {
 }
 
 fn drop_in(layout: &Layout) -> String {
-    // Use an environment variable, so that the service's command line stays as the operator wrote it.
+    // Use an environment variable, so that the service's command line remains exactly what the operator wrote.
     let mut unit = String::from("[Service]\nEnvironment=CORELOG_LAYOUT=/etc/corelog/layout.toml\n");
     if !layout.host.other_cores.is_empty() {
         unit += &format!("Slice={BROKER_SLICE}\n");
     }
     if !layout.cores.is_empty() {
-        // The empty assignment resets the list. Otherwise systemd adds these cores to those of the unit.
+        // The empty assignment resets the list. Otherwise systemd adds these cores to the unit's existing list.
         unit += &format!("CPUAffinity=\nCPUAffinity={}\n", text::cores(&layout.broker_cores()));
     }
     unit.extend(layout.host.open_files.map(|count| format!("LimitNOFILE={count}\n")));
@@ -84,7 +84,7 @@ fn drop_in(layout: &Layout) -> String {
     unit
 }
 
-/// Matches the disk by its identity if it has one, since kernel names can change between boots.
+/// Matches the disk by its identity, if the disk has one, since kernel names can change between boots.
 fn udev_rule(host: &Host, disk: &Device, scheduler: &str) -> String {
     let identity = ["wwid", "device/wwid", "serial"].into_iter().find_map(|name| {
         let value = host.tree.text(&disk.file(name)).filter(|it| !it.is_empty())?;

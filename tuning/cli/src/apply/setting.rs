@@ -118,7 +118,7 @@ fn resolve(root: &Path, path: &str) -> io::Result<PathBuf> {
     }
 }
 
-/// Returns a process's start time in ticks since boot, which is the 20th field after its name.
+/// Returns a process's start time in ticks since boot. That time is the 20th field after the process name.
 pub fn start_time(pid: i32) -> io::Result<String> {
     let text = files::read(Path::new(&format!("/proc/{pid}/stat")))?;
     let field = text.rsplit_once(')').and_then(|(_, rest)| rest.split_whitespace().nth(19));

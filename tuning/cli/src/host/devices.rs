@@ -49,7 +49,7 @@ pub fn read(tree: &Tree, mounts: &[MountInfo]) -> (Vec<Volume>, Vec<Device>) {
     let volume = |index| {
         let file = |name| format!("observed/data{index}/{name}");
         let path = tree.text(&file("path"))?;
-        // If several mount points are equally long, the last one hides the earlier ones.
+        // If several mount point paths are equally long, the last mount hides the earlier ones.
         let above = mounts.iter().filter(|it| Path::new(&path).starts_with(mount_point(it)));
         let mount = above.max_by_key(|it| mount_point(it).len()).cloned();
         Some(Volume {

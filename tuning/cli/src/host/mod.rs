@@ -156,7 +156,7 @@ impl Host {
         self.tree.number::<u32>(&card.file("speed")).filter(|speed| *speed > 0)
     }
 
-    /// Whether a disk is rotational. Virtual disks claim to be, regardless of their actual medium.
+    /// Whether a disk is rotational. Virtual disks claim to be rotational, regardless of their actual medium.
     pub fn is_spinning(&self, disk: &Device) -> bool {
         self.tree.number(&disk.file("queue/rotational")) == Some(1)
             && self.has_cpu_flag("hypervisor") != Some(true)

@@ -27,8 +27,8 @@ pub fn add(tree: &Tree, data: &[PathBuf]) {
     }
 
     tree.insert("observed/may_lock_any", &facts.may_lock_any.to_string());
-    // Read these files directly instead of through the tree, which would remember them. A recording must not list the
-    // host's processes.
+    // Read these files directly instead of through the tree, because the tree would remember them. A recording must not
+    // list the host's processes.
     let name = |pid: &usize| fs::read_to_string(format!("/proc/{pid}/comm")).ok();
     let runs =
         tree.numbered("proc", "").iter().filter_map(name).any(|name| name.trim() == "irqbalance");

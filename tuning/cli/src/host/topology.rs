@@ -118,8 +118,8 @@ impl std::fmt::Display for Cache {
     }
 }
 
-/// Returns the efficiency cores. Intel lists them explicitly. On other CPUs, a core counts as an efficiency core if it
-/// has less than three quarters of the highest capacity.
+/// Returns the efficiency cores. Intel lists them explicitly. On other CPUs, a core counts as an efficiency core if its
+/// capacity is less than three quarters of the highest capacity.
 fn efficiency_cores(tree: &Tree, online: &[usize]) -> Vec<usize> {
     tree.cores("sys/devices/cpu_atom/cpus").unwrap_or_else(|| {
         let capacity = |id: &usize| tree.number::<u64>(&format!("{CPU}/cpu{id}/cpu_capacity"));

@@ -92,7 +92,7 @@ impl Tree {
         Some(active_choice(&self.text(path)?).to_owned())
     }
 
-    /// Returns the rest of the line after the first `name`, without a colon.
+    /// Returns the rest of the line after the first occurrence of `name`, with the colon removed.
     pub fn field(&self, path: &str, name: &str) -> Option<String> {
         let text = self.text(path)?;
         let rest = text.lines().find_map(|line| line.split_once(name))?.1;
@@ -110,7 +110,7 @@ impl Tree {
         }
     }
 
-    /// Returns the sorted names in a folder. A recording has only the entries from which something was read.
+    /// Returns the sorted names in a folder. A recording contains an entry only if something was read from it.
     pub fn list(&self, folder: &str) -> Vec<String> {
         let entries = self.root.iter().flat_map(|root| fs::read_dir(root.join(folder))).flatten();
         let on_disk = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());

@@ -143,7 +143,8 @@ fn durability(facts: &mut Facts, host: &Host, disk: &Device, measured: Option<&D
         .cost(measured.map(|it| format!("an fsync takes {}", it.flush)));
 }
 
-/// Returns why the disk appears to ignore fsyncs. Timing is only a hint, and only a power-loss test can prove it.
+/// Returns why the disk appears to ignore fsyncs. Timing is only a hint, and only a power-loss test can prove that the
+/// disk ignores them.
 pub fn flush_doubt(host: &Host, disk: &Device, measured: &Disk) -> Option<&'static str> {
     if host.is_spinning(disk)
         && measured.small_commit(FlushMethod::Fdatasync)?.p50_ns < SPINNING_COMMIT_NS_MIN

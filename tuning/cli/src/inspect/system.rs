@@ -12,7 +12,8 @@ use crate::text::{bandwidth, bytes, time};
 
 pub const HUGE_PAGES: &str = "sys/kernel/mm/transparent_hugepage/enabled";
 
-/// A typical open file limit for a broker. Connections may use three quarters of it, and the rest is for segments.
+/// A typical open file limit for a broker. Connections may use three quarters of the limit, and the rest is for
+/// segments.
 pub const OPEN_FILES_MIN: u64 = 100_000;
 
 pub fn add(facts: &mut Facts, host: &Host, measured: Option<&Processor>) {

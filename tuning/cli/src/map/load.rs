@@ -1,4 +1,4 @@
-//! The table below the map, which shows the topics that load each core of a running cluster.
+//! The table below the map. For each core of a running cluster, it shows which topics put load on that core.
 
 use crate::cluster::{Observed, Shard};
 use crate::layout::Layout;
@@ -9,7 +9,7 @@ const TOPICS_SHOWN: usize = 3;
 
 pub fn section(observed: &Observed, layout: Option<&Layout>) -> Section {
     let row = |shard: &Shard| {
-        // If the layout has a different number of shards, it is not the one that this broker is running.
+        // If the layout has a different number of shards, this broker is not running that layout.
         let shard_count = observed.shards_of(shard.broker).count();
         let layout = layout.filter(|layout| layout.cores.len() == shard_count);
         let core = layout.and_then(|layout| layout.cores.get(shard.shard));

@@ -174,7 +174,8 @@ fn roles(layout: &Layout, id: usize) -> Vec<Role> {
     shards.chain(others).collect()
 }
 
-/// Names the cores that are offline, isolated or in each pool, which the cells do not show.
+/// Lists the offline cores, the isolated cores and the cores of each pool, because the cells do not show this
+/// information.
 fn remarks(host: &Host, layout: Option<&Layout>) -> Vec<String> {
     let mut lists = vec![
         ("Offline".to_owned(), host.topology.offline.clone()),

@@ -10,11 +10,11 @@ const DAYS_PER_MONTH: f64 = 30.0;
 /// The defaults of `corelog bucket attach`: a restore point every five minutes, kept for two days.
 const POINTS_PER_DAY: f64 = 288.0;
 const POINT_DAYS: f64 = 2.0;
-/// Size of one upload. Each upload of 64 MiB writes four packs, one more for the remainder, a catalog and a root.
+/// Size of one upload. Each upload of 64 MiB writes four packs, one more pack for the remainder, a catalog and a root.
 const UPLOAD_BYTES: f64 = (64 << 20) as f64;
 const PUTS_PER_UPLOAD: f64 = 7.0;
-/// Number of objects that a lane uploads for a restore point: a pack and a catalog for its remote log, the same two for
-/// its backup, a root, and the lane's state.
+/// Number of objects that a lane uploads for a restore point: a pack and a catalog for its remote log, another pack and
+/// catalog for its backup, a root, and the lane's state.
 const PUTS_PER_POINT: f64 = 6.0;
 
 impl Workload {

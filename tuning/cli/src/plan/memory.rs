@@ -25,7 +25,7 @@ impl Planner<'_> {
     pub fn write_budget(&self, document: &mut Document) {
         let memory = self.inputs.host.memory_bytes();
         let default = default_shard_bytes(memory, self.shards());
-        // The budgets may take at most half of the memory. The other half is for indexes and sockets.
+        // The budgets may use at most half of the memory. The other half is for indexes and sockets.
         let most = (memory.unwrap_or(u64::MAX) / 2 / self.shards()).min(1 << 40);
         let needed = self.needed_budget();
 
@@ -67,7 +67,8 @@ impl Planner<'_> {
         // A client may have a connection to each shard.
         let borrowed = workload.clients * CONNECTION_BYTES;
 
-        // Clients may use three quarters of a shard's budget. Their stored state may take at most half of that part.
+        // Clients may use three quarters of a shard's budget. Their stored state may use at most half of those three
+        // quarters.
         let admitted = (2 * stored).max(stored + borrowed);
         (2 * admitted * 4 / 3).next_multiple_of(1 << 20)
     }

@@ -110,7 +110,8 @@ struct Workload {
     /// Mean number of partitions per topic
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = value_parser!(u64).range(1..=200_000))]
     topic_partitions: u64,
-    /// Number of consumer groups that this broker coordinates, including while another broker is down
+    /// Number of consumer groups that this broker coordinates, including those it takes over while another broker is
+    /// down
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u64).range(..=10_000_000))]
     groups: u64,
     /// Mean number of partitions that a group reads [default: all, up to 200]
@@ -126,7 +127,7 @@ impl Workload {
         self.rate.unwrap_or(RATE_DEFAULT)
     }
 
-    /// Takes the record rate and size from a running cluster, whose brokers are assumed to store equal shares.
+    /// Takes the record rate and size from a running cluster. Assumes that all brokers store an equal share.
     fn follow(&mut self, observed: &Observed) {
         let total = observed.total();
         let brokers = observed.brokers().len() as u64;

@@ -1,6 +1,6 @@
 //! Estimates how much of the cores, the disk and the network a load needs. The estimates are rough, so a plan fills
-//! each resource only to [`USED_SHARE_MAX`], and promises no rate and no latency. `tuning/VALIDATION.md` documents
-//! their errors.
+//! each resource only to [`USED_SHARE_MAX`], and promises no rate and no latency. `tuning/VALIDATION.md` documents the
+//! estimation errors.
 
 use super::placement::Demand;
 use super::{Goal, Inputs, Planner};
@@ -19,10 +19,10 @@ pub const USED_SHARE_MAX: f64 = 0.5;
 /// CPU time per record and per byte, used unless a probe has measured them.
 const ASSUMED_RECORD_NS: f64 = 1_000.0;
 const ASSUMED_BYTE_NS: f64 = 2.0;
-/// CPU time to receive, acknowledge and deliver a batch. The probe's batches are too large to measure it.
+/// CPU time to receive, acknowledge and deliver a batch. The probe's batches are too large to reveal this cost.
 const ASSUMED_BATCH_NS: f64 = 20_000.0;
 
-/// If a core is busy for less than this fraction of a maximum-rate run, it was not the bottleneck.
+/// If a core is busy for less than this fraction of a maximum-rate run, the core was not the bottleneck.
 const SATURATED_SHARE: f64 = 0.8;
 
 /// The fraction of a resource that the load needs, where 1 is all of it.
@@ -84,7 +84,8 @@ impl Inputs<'_> {
     /// Bytes per second in each direction: the chosen card's speed, or else the bandwidth measured to a peer.
     ///
     /// Each stored record comes in once, from a producer or a leader. With R replicas, a broker leads one record in R
-    /// and sends it to R - 1 followers and one consumer, so each stored record also goes out once, on average.
+    /// and sends that record to R - 1 followers and one consumer. On average, each stored record therefore also goes
+    /// out once.
     fn network_bandwidth(&self) -> Option<f64> {
         let megabits = self.card.and_then(|card| self.host.megabits(card));
         let peer = self.capacity.and_then(|capacity| capacity.peer.as_ref());

@@ -1,5 +1,5 @@
 //! Finds quiet producers that share a busy core, and describes their situation as a bench scenario. These producers are
-//! the victims, and all other work on that core is their noisy neighbour.
+//! called the victims, and all other work on that core is their noisy neighbour.
 
 use std::cmp::Reverse;
 
@@ -15,8 +15,8 @@ const BUSY_PERCENT_MIN: u8 = 50;
 /// Maximum rates of a quiet topic. A topic within these rates takes a few percent of a core, even without batching.
 const QUIET_RECORDS_MAX: u64 = 2_000;
 const QUIET_BYTES_MAX: u64 = 4_000_000;
-/// Maximum number of quiet topics on a shard that are chosen automatically. More than this could saturate a core by
-/// themselves, and only the operator knows which of them matter.
+/// Maximum number of a shard's quiet topics that are chosen automatically. A larger number of topics could saturate a
+/// core on their own, and only the operator knows which of them matter.
 const QUIET_TOPICS_MAX: usize = 4;
 
 /// Minimum record rate of a scenario, per second. Each measurement in `prove` lasts half a second, and needs enough
@@ -33,7 +33,8 @@ pub struct Victims<'a> {
 }
 
 impl<'a> Victims<'a> {
-    /// Returns the victims on the busiest shard that has any. The `named` topics are included regardless of their load.
+    /// Returns the victims on the busiest shard that has victims. The `named` topics are included regardless of their
+    /// load.
     pub fn find(observed: &'a Observed, named: &'a [String]) -> Result<Option<Self>> {
         let mut shards: Vec<&Shard> =
             observed.shards.iter().filter(|shard| shard.pool.is_none()).collect();
@@ -107,7 +108,7 @@ impl<'a> Victims<'a> {
         advice
     }
 
-    /// A bench scenario in which the victims' producer runs alongside the rest of its broker's load.
+    /// A bench scenario in which the victims' producer runs alongside the rest of the broker's load.
     pub(super) fn scenario(&self, inputs: &Inputs<'_>, pool: &str) -> String {
         let own = self.rates();
         let ordinary =
@@ -140,7 +141,7 @@ impl<'a> Victims<'a> {
 }
 
 fn suffering_topics(shard: &Shard) -> Vec<&Topic> {
-    // Internal topics cannot have a pool.
+    // Internal topics cannot be placed in a pool.
     let produced = shard
         .topics
         .iter()

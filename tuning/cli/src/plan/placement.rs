@@ -10,7 +10,8 @@ use crate::text::{self, plural};
 
 /// Number of shards whose network traffic one physical core can handle.
 const SHARDS_PER_INTERRUPT_CORE: usize = 16;
-/// On hosts with up to this many cores, leaving a core without a shard costs more throughput than interrupts do.
+/// On hosts with up to this many cores, every core should run a shard, because a core without a shard costs more
+/// throughput than the interrupts do.
 const SMALL_HOST_CORES: usize = 4;
 
 /// The usable SMT siblings of one physical core. Never empty.
@@ -68,7 +69,7 @@ pub fn network_card<'a>(host: &'a Host, name: Option<&str>) -> Result<Option<&'a
         });
     }
 
-    // A card without a link reports no speed. Virtual cards never report one.
+    // A card without a link reports no speed. Virtual cards never report a speed.
     let has_speed = |card: &Device| host.megabits(card).is_some();
     let mut cards: Vec<&Device> = host.cards.iter().collect();
     if host.cards.iter().any(has_speed) {
@@ -117,8 +118,8 @@ pub fn place(
     let fixed = fixed_disk_cores(host);
     let is_fixed = |cores: &Physical<'_>| cores.iter().any(|core| fixed.contains(&core.id));
 
-    // Cores are taken from the front, so sort those that are least valuable to a shard first. Of the roles assigned
-    // here, only interrupt handling needs to be near the network card.
+    // Cores are taken from the front, so put the cores that are least valuable to a shard at the front. Of the roles
+    // assigned here, only interrupt handling needs to be near the network card.
     let value = |core: &Core| (core.is_isolated, core.kind == CoreKind::Performance);
     free.sort_by_key(|cores| (value(cores[0]), !is_fixed(cores), is_far(cores[0], home)));
     let service_count = wanted.min(physical).div_ceil(SHARDS_PER_INTERRUPT_CORE);
@@ -245,7 +246,7 @@ fn is_numa(host: &Host) -> bool {
     host.topology.count(|core| core.node) > 1
 }
 
-/// Cores that receive all of a disk's completions through an interrupt that cannot be moved.
+/// Cores that receive all of a disk's completions, because the disk's interrupt cannot be moved.
 fn fixed_disk_cores(host: &Host) -> Vec<usize> {
     let single = host
         .disks()

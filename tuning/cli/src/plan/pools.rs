@@ -51,7 +51,7 @@ impl Wishes {
         self.pools.insert(0, Pool { name, shards: 1 });
     }
 
-    /// Adds the pools of a running cluster, whose topics would otherwise lose their cores.
+    /// Adds the pools of a running cluster. Otherwise the topics in those pools would lose their cores.
     pub(super) fn keep_pools_of(&mut self, observed: &Observed) {
         for shard in &observed.shards {
             if let Some(name) = &shard.pool

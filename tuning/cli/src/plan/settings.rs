@@ -8,7 +8,7 @@ use crate::inspect::{HUGE_PAGES, IDLE_EXIT_US_MAX, OPEN_FILES_MIN};
 use crate::layout::sysctl_path;
 use crate::text::{bandwidth, bytes, count};
 
-/// Minimum ratio between two measurements for them to decide a setting. Smaller ratios are noise.
+/// Two measurements decide a setting only if their ratio is at least this large. Smaller ratios are noise.
 const GAIN_MIN: f64 = 1.1;
 
 /// The settings on which the sizing depends.
@@ -131,7 +131,7 @@ impl Planner<'_> {
         document.cores("client_cores", &placement.clients.cores, &placement.clients.reason);
         document.cores("other_cores", &placement.others.cores, &placement.others.reason);
         let connections = self.connections_max();
-        // The kernel's default for `fs.nr_open` bounds the limit.
+        // The open file limit is capped at the kernel's default for `fs.nr_open`.
         let files = (self.shards() * (4 * connections).div_ceil(3)).clamp(OPEN_FILES_MIN, 1 << 20);
         document.number(
             "open_files",

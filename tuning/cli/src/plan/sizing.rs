@@ -10,7 +10,7 @@ use crate::text::{bytes, count};
 
 /// The broker's limit on the number of partitions in a cluster.
 const PARTITIONS_MAX: u64 = 200_000;
-/// Upper bound on the memory of an idle partition, which is checked by a test in the bench.
+/// Upper bound on the memory of an idle partition. A test in the bench checks this bound.
 const PARTITION_BYTES: u64 = 2 << 10;
 /// Combined size of an entry header and a batch header.
 pub(super) const BATCH_OVERHEAD_BYTES: u64 = 64 + 44;
@@ -61,7 +61,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Warns about each resource in which the load leaves too little headroom.
+    /// Warns about each resource for which the load leaves too little headroom.
     fn check_usage(&self, document: &mut Document, log: LogSettings) {
         for Usage { resource, share } in self.usages(log.flush) {
             let sentence = format!("The load needs about {:.0} % of {resource}.", share * 100.0);

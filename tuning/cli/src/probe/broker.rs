@@ -1,4 +1,4 @@
-//! Measures the broker's and the client's costs on this CPU, which no hardware model could predict.
+//! Measures the broker's and the client's costs on this CPU, because no hardware model could predict those costs.
 
 use super::Schedule;
 use crate::bench::{Bench, Load, Pace, Trial, median};

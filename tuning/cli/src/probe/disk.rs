@@ -25,8 +25,8 @@ const NEW_BYTES_MAX: u64 = 2 << 30;
 /// Random reads or writes in flight.
 const RANDOM_DEPTH: u64 = 32;
 
-/// Runs the measurements on the first of `cores`, except for durable writes after a pause, which are measured on each
-/// core.
+/// Runs the measurements on the first of `cores`. Durable writes after a pause are the exception: they are measured on
+/// each core.
 pub fn measure(
     backend: IoBackend,
     directory: &str,
@@ -98,8 +98,8 @@ pub fn measure(
     Ok(disk)
 }
 
-/// Returns the write patterns to measure. Both fsync methods for a pattern are listed consecutively, so that they find
-/// the disk in the same condition.
+/// Returns the write patterns to measure. Both fsync methods for a pattern are listed consecutively, so that both are
+/// measured with the disk in the same condition.
 fn commit_shapes() -> Vec<(FileState, u64, u64, FlushMethod)> {
     let mut shapes = Vec::new();
     for bytes in [BLOCK_BYTES, 64 << 10, COMMIT_BYTES_MAX] {

@@ -1,4 +1,5 @@
-//! `probe`: measures the host. Each step has a time budget, so a slow disk or many cores cannot make the probe long.
+//! `probe`: measures the host. Each step has a time budget, so a slow disk or many cores cannot make the probe take a
+//! long time.
 
 mod broker;
 mod disk;
@@ -27,7 +28,7 @@ use crate::{files, plan, text};
 /// Sleep before a measurement of an idle core or disk.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Number of cores in the core-to-core latency matrix, which gives 120 pairs.
+/// Number of cores in the core-to-core latency matrix. This many cores form 120 pairs.
 const SAMPLE_CORES_MAX: usize = 16;
 
 #[derive(clap::Args)]

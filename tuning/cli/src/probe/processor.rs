@@ -15,7 +15,8 @@ pub const STEPS: u64 = 3;
 
 const CHECKSUM_BYTES: usize = 64 << 10;
 const COPY_BYTES: usize = 64 << 20;
-/// Number of operations that are timed together if a single one takes only about as long as reading the clock.
+/// Number of operations that are timed together. Used when a single operation takes only about as long as reading the
+/// clock.
 const BATCH: u64 = 32;
 
 /// Measures each core in `all`, and the core-to-core latency between those in `sample`.

@@ -133,8 +133,8 @@ impl Call {
     }
 }
 
-/// A buffer of random bytes, since some disks compress or skip zeros. It is one block longer than a transfer, to allow
-/// for alignment.
+/// A buffer that holds random bytes, because some disks compress or skip zeros. The buffer is one block longer than a
+/// transfer, to allow for alignment.
 struct Buffer(Vec<u8>);
 
 impl Buffer {

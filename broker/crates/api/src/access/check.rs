@@ -88,8 +88,8 @@ impl Check<'_> {
         partitions.into_iter().try_for_each(require)
     }
 
-    /// Like [`Self::partitions`], for handlers that ignore deleted partitions. A deleted partition must not fail the
-    /// request.
+    /// Like [`Self::partitions`], but for handlers that ignore deleted partitions. A deleted partition must not cause
+    /// the request to fail.
     pub fn partitions_unless_deleted(
         &mut self,
         operation: Operation,
@@ -116,7 +116,7 @@ impl Check<'_> {
         Ok(self.rights.require(operation, Group, name)?)
     }
 
-    /// Requires Read on a group or queue, for a request that is frequent or may wait.
+    /// Requires Read on a group or queue. Use this for a request that is frequent or that may wait.
     pub fn membership(&mut self, name: &str) -> Verdict {
         Ok(self.grants.require_membership(self.metadata, name)?)
     }

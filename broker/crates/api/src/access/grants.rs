@@ -10,8 +10,8 @@ use corelog_protocol::message::GROUP_NAME_BYTES_MAX;
 use super::pool::PoolShare;
 use super::{Denial, DenyReason, GrantPool, Rights, Subject};
 
-/// Maximum number of grants that a session caches: at most 12 KiB for topics and 8 KiB for groups, as long as the pool
-/// has space. Any other permission is evaluated on each use.
+/// Maximum number of grants that a session caches, provided that the pool has space. The grants take at most 12 KiB for
+/// topics and 8 KiB for groups. A permission that is not cached is evaluated on each use.
 const RANGES_MAX: usize = 1_024;
 const GROUPS_MAX: usize = 32;
 
@@ -21,23 +21,23 @@ const GROUP_BYTES: usize = 2 * size_of::<Box<str>>();
 
 /// The subject of a session, and the permissions that the session has used to write, read and join.
 ///
-/// Caching these grants saves an ACL lookup per batch. A request can wait for a long time only under one of these
-/// permissions, so [`Self::review`] needs to check only the grants to determine whether an ACL change affects the
-/// session (I21). The default value has no subject, and denies everything.
+/// Caching these grants saves an ACL lookup per batch. Every request that can wait for a long time relies on one of
+/// these permissions. So to determine whether an ACL change affects the session, [`Self::review`] needs to check only
+/// the grants (I21). The default value has no subject, and denies everything.
 #[derive(Debug, Default)]
 pub struct Grants {
     subject: Subject,
     /// The version of the ACL rules under which all grants are valid.
     security_version: u64,
-    /// Sorted and disjoint. Caching by partition id is safe, because a partition never changes its topic and ids are
-    /// never reused.
+    /// Sorted and disjoint. Caching by partition id is safe, because a partition always belongs to the same topic, and
+    /// ids are never reused.
     ranges: Vec<GrantedRange>,
     /// Groups and queues that the session may read.
     groups: Vec<Box<str>>,
     /// Whether the session has used a read permission that could not be cached for lack of space.
     is_incomplete: bool,
     share: PoolShare,
-    /// Topic grants that are new in the request currently being checked.
+    /// The topic grants that the current request has used for the first time in this session.
     first_accesses: Vec<FirstAccess>,
 }
 
@@ -60,12 +60,12 @@ struct GrantedRange {
 }
 
 impl Grants {
-    /// Creates empty grants for a subject. Until they are given a pool, only a few permissions are cached.
+    /// Creates empty grants for a subject. Until a pool is attached, only a few permissions are cached.
     pub fn new(subject: Subject) -> Self {
         Self { subject, ..Self::default() }
     }
 
-    /// Allows the grants to grow as long as the pool holds at most `pool_bytes_max`.
+    /// Lets the grants grow, provided that the pool holds no more than `pool_bytes_max`.
     #[must_use]
     pub fn with_pool(self, pool: &GrantPool, pool_bytes_max: usize) -> Self {
         Self { share: PoolShare::new(pool, pool_bytes_max), ..self }
@@ -217,8 +217,8 @@ impl Grants {
         }
     }
 
-    /// Re-evaluates all grants after an ACL change, and drops those that were revoked. Returns whether the session may
-    /// have lost permission to read or to look up offsets, in which case its waiting requests must be canceled.
+    /// Re-evaluates all grants after an ACL change, and drops those that were revoked. Returns true if the session may
+    /// have lost permission to read or to look up offsets. The session's waiting requests must then be canceled.
     #[must_use]
     pub fn review(&mut self, metadata: &State) -> bool {
         if self.security_version == metadata.security_version() {

@@ -1,13 +1,14 @@
-//! Authorization. No request has an effect or reveals a name unless an ACL rule allows it (I20).
+//! Authorization. A request can have an effect or reveal a name only if an ACL rule allows it (I20).
 //!
 //! ```text
 //! Request ─▶ Grants::check ─┬─▶ Allowed ─▶ route, forward, confirm, execute
 //!            (per session)  └─▶ Denied  ─▶ AccessDenied, for the whole request or for single partitions
 //! ```
-//! A session remembers each permission that it has used as a grant, both as a cache and to detect revocation.
+//! When a session uses a permission, it stores that permission as a grant. The grants serve as a cache, and are also
+//! used to detect revocation.
 //!
 //! Each request's declaration names the permissions that it needs. The ACL rules themselves are metadata, in
-//! `corelog_controller`. Handlers that list names filter them with the [`Rights`] of the request's subject.
+//! `corelog_controller`. A handler that returns a list of names filters the list by the subject's [`Rights`].
 
 mod check;
 mod grants;
@@ -48,8 +49,8 @@ pub struct Denied {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DenyReason {
     Missing(Denial),
-    /// The view has no such partition, so there is no topic name to look up ACL rules for. Reporting this is safe,
-    /// because a partition id reveals no name.
+    /// The view has no such partition, so there is no topic name with which to look up ACL rules. It is safe to report
+    /// this, because a partition id does not reveal a name.
     UnknownPartition(PartitionId),
     /// The view has no topic with this id.
     UnknownTopic,
@@ -63,7 +64,7 @@ impl From<Denial> for DenyReason {
 
 impl Grants {
     /// Decides whether this session may make a request, based only on the ACL rules and topic names. `report` is called
-    /// if the request is the session's first access to some topics.
+    /// if the request accesses any topic for the first time in this session.
     ///
     /// # Errors
     /// The first missing permission.
@@ -91,7 +92,7 @@ impl Grants {
 }
 
 impl Allowed {
-    /// Returns the request for its handler, and the subject whose permissions filter the response.
+    /// Returns the request and its subject. The handler filters the response by the subject's permissions.
     #[inline(always)]
     pub fn into_parts(self) -> (Request, Subject) {
         (self.request, self.subject)
@@ -108,8 +109,8 @@ impl Allowed {
         }
     }
 
-    /// Replaces a produce request's received batch with a copy that can be sent to another shard. A transaction
-    /// coordinator checks the permissions of `sender`.
+    /// Replaces the batch that a produce request received with a copy that can be sent to another shard. `sender` is
+    /// the subject whose permissions a transaction coordinator checks.
     pub fn set_batch_copy(&mut self, bytes: Vec<u8>, sender: Subject) {
         self.subject = sender;
         if let Request::Produce(produce) = &mut self.request {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 /// the pool is exhausted.
 const OWN_BYTES: usize = 512;
 
-/// Counts the bytes that the grants of all sessions take beyond their own small allowance. Clones share the count.
+/// Counts the bytes that all sessions use for grants, beyond each session's small allowance. Clones share the count.
 #[derive(Clone, Debug, Default)]
 pub struct GrantPool {
     used_bytes: Rc<Cell<usize>>,

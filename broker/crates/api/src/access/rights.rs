@@ -43,8 +43,7 @@ impl<'a> Rights<'a> {
         self.allows(operation, ResourceKind::Cluster, CLUSTER_NAME)
     }
 
-    /// Whether the subject may perform the operation on a partition's topic. No rule allows anything for an unknown
-    /// partition.
+    /// Whether the subject may perform the operation on a partition's topic. Returns false if the partition is unknown.
     pub fn on_partition(self, operation: Operation, partition: PartitionId) -> bool {
         let topic = || self.metadata.topic_of(partition);
         self.subject.is_unlimited()
@@ -67,8 +66,8 @@ impl<'a> Rights<'a> {
         self.metadata.access().allows_some(principal, *address, operation, kind)
     }
 
-    /// Makes a topic change or a group config change count against the share of the subject's account. Admins have no
-    /// limit.
+    /// Marks a topic change or a group config change so that it is charged to the subject's account, and limited by
+    /// that account's share. Admins have no limit.
     pub fn within_share(self, change: Change) -> Change {
         let is_admin = match self.subject {
             Subject::Superuser => true,
@@ -102,7 +101,7 @@ impl<'a> Rights<'a> {
     }
 
     /// # Errors
-    /// If the subject may create neither this topic nor topics in general.
+    /// If the subject lacks permission to create this topic, and also lacks permission to create topics in general.
     pub fn require_creation(self, topic: &str) -> Result<(), Denial> {
         match self.on_cluster(Operation::Create) {
             true => Ok(()),

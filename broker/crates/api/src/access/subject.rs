@@ -17,11 +17,11 @@ pub enum Subject {
     Unsecured(ClaimedAccount),
     /// A holder of the cluster key. It has all permissions, regardless of the metadata.
     Superuser,
-    /// A client with the permissions that the ACL rules grant to its principal at its address.
+    /// A logged-in user. Its permissions are those that the ACL rules grant to this principal from this address.
     User { principal: Principal, address: IpAddr },
 }
 
-/// The account that a client without a login claims through its client id.
+/// The account that a client claims by sending its client id, when there is no login.
 ///
 /// The claimed account has no effect on permissions. All claims therefore compare equal, and the account is omitted
 /// when a subject is stored.
@@ -49,7 +49,7 @@ impl Ord for ClaimedAccount {
 }
 
 impl Subject {
-    /// A client of a cluster without a key, whose account is unknown.
+    /// A client of a cluster that has no key. The client's account is unknown.
     pub const UNSECURED: Self = Self::Unsecured(ClaimedAccount(Account::Unknown));
 
     /// A client of a cluster without a key.
@@ -111,7 +111,7 @@ impl Field for Subject {
             3 => {
                 let principal = Principal::parse(reader.text()?).or(Err(DecodeError))?;
                 let stored = reader.address()?;
-                // Reject an address that has anything besides the IP, so that each subject has only one encoding.
+                // Reject an address that contains anything besides the IP, so that each subject has only one encoding.
                 let is_plain = stored == SocketAddr::new(stored.ip(), 0);
                 is_plain.then(|| Self::User { principal, address: stored.ip() }).ok_or(DecodeError)
             }

@@ -21,8 +21,8 @@ declare!(BucketOperate {
     rights: |operate, check| {
         check.cluster(AlterConfigs)?;
         match operate.action {
-            // The bucket receives all records and password verifiers, so choosing the bucket requires Alter. A user
-            // with Alter gains nothing from that access, because Alter can already grant every other permission.
+            // The bucket receives all records and password verifiers, so choosing the bucket requires Alter. Access to
+            // that data is no gain for a user with Alter, because such a user can already grant every other permission.
             BucketAction::Attach | BucketAction::Detach | BucketAction::AcceptLoss => {
                 check.cluster(Alter)
             }

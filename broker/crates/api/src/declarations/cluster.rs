@@ -59,7 +59,8 @@ declare!(Operate {
 });
 
 declare!(AccessChange {
-    // Quotas need AlterConfigs, as in Kafka. Anything else needs Alter, even a change without edits.
+    // Changing quotas requires AlterConfigs, as in Kafka. Any other change requires Alter, even a change that contains
+    // no edits.
     rights: |change, check| {
         let quota_count = change.edits.iter().filter_map(AccessEdit::quota_entity).count();
         if quota_count > 0 {

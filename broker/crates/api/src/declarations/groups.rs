@@ -1,7 +1,6 @@
 //! Requests about consumer groups, in both protocols.
 //!
-//! The coordinator filters the topics in its responses and the groups in a list, so neither needs a permission check
-//! here.
+//! The coordinator filters the topics and the group lists that it returns, so neither needs a permission check here.
 
 use corelog_controller::{GroupConfigEdit, View};
 use corelog_protocol::ErrorCode;
@@ -21,7 +20,7 @@ use crate::kafka_group::{
 };
 use crate::{ChangeDescription, GroupAlter, Refusal};
 
-/// Maximum number of offsets listed in the description of a reset or deletion.
+/// Maximum number of offsets to list when describing a reset or a deletion.
 const OFFSETS_MAX: usize = 16;
 
 declare!(GroupHeartbeat {
@@ -149,7 +148,7 @@ declare!(GroupAlter {
 
 declare!(KafkaGroupRequest {
     rights: |request, check| check_kafka_rights(check, request),
-    // A Kafka client is charged before its request is decoded, according to the translation table.
+    // The translation table sets the cost for a Kafka client, and the client is charged before its request is decoded.
     cost: |_| Cost::Request,
     validate: |request| request.check().map_err(Invalid::Malformed),
     audit: |request, view| describe_kafka_group_change(view, request),
@@ -203,7 +202,7 @@ fn describe_kafka_group_change(
         KafkaGroupRequest::Classic { .. } | KafkaGroupRequest::List { .. } => return None,
     };
     match request {
-        // Commits are not logged. That includes a tool's offset reset, because it looks the same as a commit by any
+        // Commits are not logged. Neither is an offset reset by a tool, because it looks the same as a commit from any
         // consumer outside a group.
         ConsumerRequest::Commit(_)
         | ConsumerRequest::FetchOffsets(_)

@@ -11,8 +11,8 @@
 //!
 //! None of these has a default, and a request without a declaration does not compile. `reports.rs` is a short example.
 
-/// Implements [`Declaration`], and with a `route` also [`AdminDeclaration`]. Each closure takes the request as its
-/// first argument.
+/// Implements [`Declaration`]. If a `route` is given, also implements [`AdminDeclaration`]. Each closure takes the
+/// request as its first argument.
 macro_rules! declare {
     ($request:ident {
         rights: |$checked:pat_param, $check:pat_param| $rights:expr,
@@ -110,12 +110,12 @@ trait AdminDeclaration: Declaration {
 /// The cost of a request against its user's quotas. A request is throttled only by the quotas that it is charged to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cost {
-    /// No cost. Heartbeats, commits and acknowledgments are free, so a user over quota keeps its group members and
-    /// leases.
+    /// No cost. Heartbeats, commits and acknowledgments are free, so that a user who is over quota does not lose group
+    /// members or leases.
     Free,
     /// One request.
     Request,
-    /// One request, plus the records in its reply as outgoing bytes.
+    /// Costs one request. The records in the reply also count as outgoing bytes.
     Read,
     /// One request, plus this many incoming bytes.
     Write { bytes: u64 },
@@ -140,7 +140,8 @@ pub enum AdminRoute {
 pub struct Report {
     /// Adds a shard's part to the sum of the earlier ones.
     pub add: fn(&mut Reply, Reply),
-    /// Whether the report fails if a shard is unavailable. A list can omit that shard, but a byte total would be wrong.
+    /// Whether the report fails if a shard is unavailable. A list is still useful without that shard, but a byte total
+    /// would be wrong.
     pub needs_all_shards: bool,
 }
 
@@ -151,7 +152,7 @@ pub enum Freshness {
     Any,
     /// The broker has caught up with the metadata since startup.
     CaughtUp,
-    /// The broker has caught up. In a cluster, a quorum has also confirmed the view after the request arrived.
+    /// The broker has caught up. In a cluster, a quorum must also have confirmed the view since the request arrived.
     Confirmed,
     /// Acts as `Confirmed` in a cluster. On a standalone broker it acts as `Any`, because the controller there rejects
     /// any change that it cannot make.
@@ -202,7 +203,7 @@ impl Request {
         }
     }
 
-    /// Says what the request would change, if it is an administrative change.
+    /// If the request is an administrative change, describes what it would change.
     #[inline(always)]
     pub fn describe_change(&self, view: &View) -> Vec<ChangeDescription> {
         match self {

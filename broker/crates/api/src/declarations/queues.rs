@@ -41,7 +41,7 @@ declare!(QueueWatch {
 declare!(QueueConfigure {
     rights: |configure, check| {
         check.group(if configure.replace { AlterConfigs } else { Read }, &configure.queue)?;
-        // A restart needs Delete, because it can finish jobs, just as a purge does.
+        // A restart requires Delete, because a restart can finish jobs, just as a purge does.
         if configure.restart {
             check.group(Delete, &configure.queue)?;
         }
@@ -50,8 +50,8 @@ declare!(QueueConfigure {
     },
     cost: |_| Cost::Request,
     validate: |configure| {
-        // No queue may use the audit topic for dead letters. ACL rules cannot enforce that, because a queue created
-        // before the cluster had a key writes its dead letters without a permission check.
+        // No queue may use the audit topic for dead letters. ACL rules cannot enforce that, because a queue skips the
+        // permission check for its dead letters if it was created before the cluster had a key.
         if configure.settings.iter().any(|settings| settings.dead_letter_topic == AUDIT_TOPIC) {
             return Err(AUDIT_TOPIC_RESERVED.into());
         }

@@ -15,8 +15,8 @@ declare!(ProduceRequest {
         // The client's shard has already charged for a forwarded batch.
         Batch::Forwarded(_) => Cost::Free,
     },
-    // A batch that has to wait is dispatched many times, so it is not validated here. The handler validates the batch
-    // when it is ready to accept the batch.
+    // The batch is not validated here, because a batch that has to wait is dispatched many times. The handler validates
+    // it just before accepting it.
     validate: |_| Ok(()),
     audit: |_, _| None,
 });
@@ -33,7 +33,7 @@ declare!(Watch {
     rights: |watch, check| check
         .partitions(Read, watch.partitions.iter().map(|watched| watched.partition)),
     cost: |_| Cost::Request,
-    // The decoder or the fetch session limits the list, and a repeated partition does no harm.
+    // The decoder or the fetch session limits the length of the list, and a repeated partition does no harm.
     validate: |_| Ok(()),
     audit: |_, _| None,
 });
@@ -78,7 +78,7 @@ pub(super) fn validate_fetch_size(fetch: &Fetch, dialect: &FetchDialect) -> Resu
 
 fn validate_distinct_partitions(fetch: &Fetch) -> Result<(), Invalid> {
     let ids = || fetch.partitions.iter().map(|wanted| wanted.partition);
-    // Most clients send the partitions in order, and then the list need not be copied and sorted.
+    // Most clients send the partitions in order. In that case, there is no need to copy and sort the list.
     if ids().is_sorted_by(|one, next| one < next) {
         return Ok(());
     }

@@ -37,7 +37,8 @@ declare!(Status {
         add: add_with!(Status, add_counters),
         needs_all_shards: false
     }),
-    // Counters requested by name are valid in any state, and help to diagnose a broker that has not caught up.
+    // Counters that are requested by name are valid in any state. They help to diagnose a broker that has not caught
+    // up.
     freshness: |status, _| match status.prefix.is_empty() {
         true => Freshness::CaughtUp,
         false => Freshness::Any,

@@ -35,8 +35,8 @@ declare!(TopicDescribe {
     audit: |_, _| None,
     route: AdminRoute::View,
     freshness: |describe, view| match view.topic(&describe.name) {
-        // If a standalone broker's metadata is damaged, the topics that the broker still knows must stay readable,
-        // because no other broker has a replica of them.
+        // A standalone broker must keep serving reads for the topics that it still knows, even if its metadata is
+        // damaged. No other broker has a replica of those topics.
         Some(_) => Freshness::ConfirmedUnlessAlone,
         None => Freshness::Confirmed,
     },
@@ -45,8 +45,8 @@ declare!(TopicDescribe {
 declare!(TopicCreate {
     rights: |create, check| {
         check.creation(&create.name)?;
-        // Treat a topic that the subject may not describe as missing, so that the response does not reveal whether it
-        // exists.
+        // If the subject may not describe a topic, treat the topic as missing, so that the response does not reveal
+        // whether it exists.
         let is_in_pool = |name: &str| {
             let topic = check.metadata.topic(name).filter(|_| check.topic(Describe, name).is_ok());
             topic.is_some_and(|topic| check.metadata.reaches_pool(topic))
@@ -77,7 +77,7 @@ declare!(TopicCreate {
 });
 
 declare!(TopicAlter {
-    // Adding partitions needs Alter. Anything else needs AlterConfigs, even a request that changes nothing.
+    // Adding partitions requires Alter. Any other request requires AlterConfigs, even a request that changes nothing.
     rights: |alter, check| {
         let TopicChanges { partitions, force, .. } = alter.changes;
         if partitions.is_some() {
@@ -186,7 +186,7 @@ pub fn new_topic_configs(create: &TopicCreate) -> Result<TopicConfigs, Refusal> 
 /// The edits to a topic's configs, in the form that the controller accepts.
 ///
 /// # Errors
-/// If a name is unknown, or a value invalid.
+/// If a name is unknown, or a value is invalid.
 pub fn config_edits(alter: &TopicAlter) -> Result<Vec<ConfigEdit>, Refusal> {
     let edit = |ConfigChange { name, action, value }: &ConfigChange| {
         ConfigEdit::new(name, *action, value).map_err(|error| invalid_config(name, error))
@@ -217,7 +217,7 @@ fn validate_changed_topic(name: &str) -> Result<(), Invalid> {
     if is_state_topic(name) {
         return Err(INTERNAL_TOPIC.into());
     }
-    // Reject an invalid name here, because a long name would not fit in the encoding of a change.
+    // Reject an invalid name here, because a long name would not fit in the encoded change.
     if !is_valid_name(name) {
         return Err(Refusal::new(ErrorCode::UnknownTopic, "unknown topic").into());
     }

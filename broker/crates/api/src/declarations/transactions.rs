@@ -17,7 +17,7 @@ const INVALID_TIMEOUT: Refusal =
 
 declare!(Coordination {
     rights: |Coordination { id, action, .. }, check| match action {
-        // An operator may end the transaction of any id.
+        // An operator may end a transaction, whatever its transactional id.
         Action::Abort if check.cluster(Alter).is_ok() => Ok(()),
         Action::Init { .. } | Action::Add { .. } | Action::End { .. } | Action::Abort => {
             check.transactional_id(Operation::Write, id)
@@ -44,7 +44,7 @@ declare!(Coordination {
 
 declare!(Write {
     // A write request carries no transactional id, so Write permission on that id cannot be checked here. The
-    // coordinator checks it when a lane joins the transaction.
+    // coordinator checks that permission when a lane joins the transaction.
     rights: |write, check| {
         check.partitions(Operation::Write, write.batches.iter().map(|batch| batch.partition))?;
         for acceptance in &write.acceptances {

@@ -12,26 +12,26 @@ use super::require;
 /// Maximum length of the client id and of the host that a group stores for a member.
 pub const CLIENT_TEXT_BYTES_MAX: usize = 249;
 
-/// The naming rule for share groups. It is the rule for queue names, because a share group has the same name as its
-/// queues.
+/// The naming rule for share groups. The rule is the same as for queue names, because a share group has the same name
+/// as its queues.
 pub const SHARE_GROUP_NAME_RULE: &str =
     "the name of a share group has 1 to 249 letters, digits and characters of ._-:@+=";
 
-/// Estimate of the heap bytes of a request's or a member's ids and names.
+/// Estimated heap bytes for the ids and names in one request or one member.
 const NAMES_BYTES: usize = 1 << 10;
 
 #[derive(Clone, Debug)]
 pub enum ConsumerRequest {
     Commit(OffsetCommit),
     FetchOffsets(OffsetFetch),
-    /// Removes the offsets of these partitions, unless members subscribe to their topics.
+    /// Removes the offsets of these partitions, except where members subscribe to the partition's topic.
     DeleteOffsets(Vec<PartitionId>),
     Heartbeat(ConsumerHeartbeat),
     Describe,
     Share(ShareRequest),
 }
 
-/// A request about a share group (KIP-932). The group's topics are those on which it may have queues.
+/// A request about a share group (KIP-932). A share group's topics are the topics on which the group may have queues.
 #[derive(Clone, Debug)]
 pub enum ShareRequest {
     /// A share group heartbeat, which carries no instance id, pattern, assignor or owned partitions.
@@ -46,8 +46,8 @@ pub enum ShareRequest {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ConsumerReply {
-    /// The changes are durable, except in the `refused` partitions, which are sorted. A commit is refused for lack of
-    /// memory, and a deletion because members subscribe to the partition.
+    /// The changes are durable, except for the partitions in the sorted list `refused`. A commit is refused if memory
+    /// is short. A deletion is refused if members subscribe to the partition.
     OffsetsChanged {
         refused: Vec<PartitionId>,
     },
@@ -61,7 +61,7 @@ pub enum ConsumerReply {
     },
     Heartbeat(ConsumerHeartbeatReply),
     Described(ConsumerGroup),
-    /// All topics of a share group after the request's change, sorted.
+    /// All of a share group's topics, sorted, after the requested change has been applied.
     ShareTopics(Vec<TopicId>),
     /// A classic group rejected the commit.
     CommitRefused(ClassicError),
@@ -76,7 +76,7 @@ pub struct MemberClaim {
     pub epoch: i32,
 }
 
-/// Replaces committed offsets, even with lower ones.
+/// Replaces committed offsets, even if the new offsets are lower.
 #[derive(Clone, Debug)]
 pub struct OffsetCommit {
     pub member: MemberClaim,
@@ -95,7 +95,8 @@ pub enum OffsetChange {
 /// Asks for one page of committed offsets.
 #[derive(Clone, Debug)]
 pub struct OffsetFetch {
-    /// A KIP-848 member identifies itself, and gets offsets only in its current epoch.
+    /// The member, if the request comes from a KIP-848 member. Such a member receives offsets only if its epoch is
+    /// current.
     pub member: Option<MemberClaim>,
     /// The partitions to fetch offsets for, sorted. `None` means all partitions.
     pub partitions: Option<Vec<PartitionId>>,
@@ -127,11 +128,12 @@ pub struct ConsumerHeartbeat {
 pub enum Assignor {
     /// Balances over all topics, and moves as few partitions as possible.
     Uniform,
-    /// Gives a member the same partition numbers in all topics of the same size, as joins require.
+    /// Assigns a member the same partition numbers in all topics that have the same number of partitions. Joins require
+    /// this.
     Range,
 }
 
-/// A partition as Kafka clients identify it. It need not exist.
+/// A partition, identified the way Kafka clients identify it. The partition need not exist.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionNumber {
     pub topic: TopicId,
@@ -227,8 +229,8 @@ impl ConsumerRequest {
     }
 
     /// Whether a member sends this request during normal operation. Such a request does not have to wait for a quorum
-    /// to confirm the coordinator. The coordinator writes a record for each accepted commit and each fatal refusal
-    /// anyway, and that write needs a quorum.
+    /// to confirm the coordinator. Confirmation is unnecessary because the coordinator writes a record for each
+    /// accepted commit and each fatal refusal, and that write needs a quorum.
     pub(super) fn is_of_member(&self) -> bool {
         match self {
             Self::Commit(commit) => commit.member.epoch >= 0,
@@ -288,7 +290,7 @@ impl ConsumerRequest {
 }
 
 impl ConsumerHeartbeat {
-    /// Whether the heartbeat has a value that the group stores for its member.
+    /// Whether the heartbeat contains any value that the group stores for the member.
     pub fn has_settings(&self) -> bool {
         self.topics.is_some()
             || self.pattern.is_some()

@@ -1,4 +1,4 @@
-//! Requests to a group coordinator that exist only in the Kafka protocol, and have no native frame.
+//! Group coordinator requests that exist only in the Kafka protocol and have no native frame.
 //!
 //! Errors from the classic protocol's own rules are returned inside the reply. All other errors are a
 //! [`Refusal`](crate::Refusal): KIP-848 errors, and errors from a coordinator that has moved, is loading, or is out of
@@ -19,7 +19,8 @@ pub enum KafkaGroupRequest {
     Classic { group: String, request: ClassicRequest },
     /// A request about committed offsets, a KIP-848 group or a share group.
     Consumer { group: String, request: ConsumerRequest },
-    /// Lists one page of a coordinator partition's groups, of all kinds, whose names sort after `after`.
+    /// Lists one page of the groups in a coordinator partition. The page includes groups of all kinds, and starts after
+    /// the name `after`.
     List { home: u32, after: String },
 }
 

@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::{Account, Tenant};
 
-/// Maximum number of idle flows whose debt a level remembers. A flow's debt is how far its start time is ahead of the
-/// virtual time. Beyond this limit, the flow with the smallest debt is dropped.
+/// Maximum number of idle flows for which a level remembers the debt. A flow's debt is its start time minus the virtual
+/// time. Beyond this limit, the flow with the smallest debt is dropped.
 const IDLE_FLOWS_MAX: usize = 64;
 
 /// Items waiting to be scheduled. Items of the same account stay in order.
@@ -42,13 +42,13 @@ impl<T> FairQueue<T> {
         Some((account, item))
     }
 
-    /// Charges work to an account, in a unit of the caller's choice. Other accounts may do the same amount before this
-    /// one runs again.
+    /// Charges work to an account. The caller chooses the unit. Other accounts may do the same amount of work before
+    /// this account runs again.
     pub fn spend(&mut self, account: &Account, work: u64) {
         self.update(account, work, |_| ());
     }
 
-    /// Moves an account's newest item to the front of its queue, if `is_wanted` accepts it.
+    /// If `is_wanted` accepts an account's newest item, moves that item to the front of the account's queue.
     pub fn promote_last_if(&mut self, account: &Account, is_wanted: impl FnOnce(&T) -> bool) {
         self.update(account, 0, |items| {
             if items.back().is_some_and(is_wanted) {
@@ -63,7 +63,7 @@ impl<T> FairQueue<T> {
         accounts.flat_map(|account| &account.backlog)
     }
 
-    /// Removes the items of one account for which `keep` is false.
+    /// Removes those of an account's items for which `keep` returns false.
     pub fn retain(&mut self, account: &Account, keep: impl FnMut(&T) -> bool) {
         let removed = self.update(account, 0, |items| {
             let before = items.len();

@@ -1,4 +1,4 @@
-//! [`Ledger`]: tracks the use of one bounded resource by account. [`Charge`]: one holder's entry in a ledger.
+//! [`Ledger`]: tracks how much of one bounded resource each account uses. [`Charge`]: one holder's entry in a ledger.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
@@ -8,8 +8,8 @@ use std::rc::Rc;
 
 use super::{Account, Tenant, share};
 
-/// Number of accounts that a report samples in addition to the large ones. Clients can create any number of small
-/// accounts.
+/// Number of small accounts that a report samples, in addition to the large accounts. Sampling is necessary because
+/// clients can create any number of small accounts.
 const SAMPLED_ACCOUNTS_MAX: usize = 512;
 /// Number of tenants that a report samples. Tenants are users and addresses, so there are far fewer of them than
 /// accounts.
@@ -54,7 +54,7 @@ impl Use {
     }
 }
 
-/// Tracks the use of one bounded resource by account. Clones share the counts.
+/// Tracks how much of one bounded resource each account uses. Clones share the counts.
 ///
 /// A ledger never rejects a charge, because replayed state must always fit. Check [`Self::room`] before growing the
 /// state.
@@ -79,7 +79,7 @@ struct Balance {
     held_by_use: [Cell<usize>; Use::ALL.len()],
     held_by_tenant: Rc<Cell<usize>>,
     released: Cell<u64>,
-    /// Whether [`Balances::large`] has this account.
+    /// Whether [`Balances::large`] contains this account.
     is_listed_as_large: Cell<bool>,
 }
 
@@ -196,7 +196,7 @@ impl Ledger {
         found.into_iter().take(count_max).map(|balance| self.holding(balance)).collect()
     }
 
-    /// The tenant that holds the most, and its amount.
+    /// The tenant that holds the most, together with the amount that it holds.
     pub fn leading_tenant(&self) -> Option<(Tenant, usize)> {
         let tenants = self.0.tenants.borrow();
         let (tenant, held) =
@@ -264,7 +264,7 @@ impl Charge {
         self.ledger.room_of(&self.balance)
     }
 
-    /// Changes the amount, even if that exceeds the account's share.
+    /// Changes the amount, even if the account then exceeds its share.
     #[inline]
     pub fn set(&mut self, amount: usize) {
         let Balance { held, held_by_use, held_by_tenant, .. } = &*self.balance;

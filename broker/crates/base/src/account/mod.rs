@@ -3,7 +3,8 @@
 //! - An [`Account`] is the party that pays for a request: a user, or an application at an address.
 //! - A resource is divided first among tenants (users or addresses), and then among the applications at one address. A
 //!   client cannot choose its tenant, so using more client ids does not increase its share.
-//! - A [`Ledger`] counts a bounded resource by account, and [`share::ceiling`] says how much one account may hold.
+//! - A [`Ledger`] counts how much of a bounded resource each account holds, and [`share::ceiling`] says how much one
+//!   account may hold.
 //! - A [`FairQueue`] schedules accounts based on the work that they have caused.
 //!
 //! This module only does the accounting. The owner of a resource decides whether a client waits or is rejected.
@@ -29,7 +30,8 @@ pub const APPLICATION_BYTES_MAX: usize = 64;
 /// The party that pays for a request. Cloning does not allocate.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub enum Account {
-    /// The owner of state that was stored without an account, and of a connection before its login.
+    /// The owner of any state that was stored without an account. A connection also belongs to this account until its
+    /// client logs in.
     #[default]
     Unknown,
     /// The broker itself, and holders of the cluster key. No share limits them.
@@ -39,7 +41,7 @@ pub enum Account {
     Application(Arc<Application>),
 }
 
-/// The clients at one address whose client ids differ only in their numbers.
+/// All clients that share an address and whose client ids differ only in their numbers.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Application {
     address: IpAddr,
@@ -72,7 +74,8 @@ impl Account {
 }
 
 /// Truncates a client id at the first word that contains a digit. The rest usually identifies the instance: a counter,
-/// a UUID or a pod hash. The first word loses only its trailing digits, so that `s3-sink` keeps its name.
+/// a UUID or a pod hash. The first word is an exception: only its trailing digits are removed, so that `s3-sink` keeps
+/// its name.
 fn application_name(client_id: &str) -> String {
     let printable = |letter: char| if letter.is_ascii_graphic() { letter } else { '_' };
     let id: String = client_id.chars().take(APPLICATION_BYTES_MAX - 1).map(printable).collect();
@@ -138,7 +141,7 @@ impl Field for Account {
                 let stored = reader.address()?;
                 let name = reader.text()?;
 
-                // Reject an address that has anything besides the IP, so that each account has only one encoding.
+                // Reject an address that contains anything besides the IP, so that each account has only one encoding.
                 let address = stored.ip();
                 if stored != SocketAddr::new(address, 0) || name.len() > APPLICATION_BYTES_MAX {
                     return Err(DecodeError);

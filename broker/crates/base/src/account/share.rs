@@ -17,8 +17,8 @@ pub const fn small(capacity: usize) -> usize {
     capacity.div_ceil(SMALL_PARTS)
 }
 
-/// The most that one holder may have, in the same unit as the arguments. For a sole holder, that is 21/32 of the
-/// capacity.
+/// The most that one holder may have, in the same unit as the arguments. If there are no other holders, the result is
+/// 21/32 of the capacity.
 #[inline]
 pub fn ceiling(capacity: usize, held_by_others: usize) -> usize {
     let left = capacity.saturating_sub(held_by_others);
@@ -29,7 +29,7 @@ pub fn ceiling(capacity: usize, held_by_others: usize) -> usize {
     as_large.max(as_small)
 }
 
-/// The most that the accounts of one tenant may hold together: 15/16 of the capacity that other tenants do not hold.
+/// The most that one tenant's accounts may hold together: 15/16 of the capacity left over by other tenants.
 ///
 /// The ceiling of a single account is lower than this, so an application at its limit still leaves capacity for the
 /// other applications on the same host.

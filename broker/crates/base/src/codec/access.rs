@@ -1,4 +1,4 @@
-//! Encodings of users, roles and ACL rules. Decoding rejects any value that a client request could not have contained.
+//! Encodings of users, roles and ACL rules. Decoding accepts only values that a client request could have contained.
 //!
 //! ```text
 //! rule:       principal, kind u8, pattern type u8, name, operation u8, permission u8, host (empty: every host)

@@ -1,5 +1,5 @@
-//! Encodings of types from the protocol and the standard library. Rust's orphan rule requires them to be in the crate
-//! that defines [`Field`].
+//! Encodings of types from the protocol and the standard library. Rust's orphan rule requires these encodings to be in
+//! the crate that defines [`Field`].
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -97,8 +97,8 @@ impl Field for LanePurpose {
     }
 }
 
-/// A small set, such as the replicas of a lane: count as u8, then the elements. Callers validate the set, since an empty
-/// one stands for `None` in some fields.
+/// A small set, such as the replicas of a lane. It is encoded as a u8 count followed by the elements. Callers validate
+/// the set, because in some fields an empty set stands for `None`.
 impl<T: Field> Field for Arc<[T]> {
     fn write(&self, writer: &mut Writer) {
         writer.u8(u8::try_from(self.len()).expect("a set is small"));

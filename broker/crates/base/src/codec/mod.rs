@@ -1,7 +1,8 @@
 //! Little-endian encoding of commands, snapshots and messages between brokers. Only the checksum is big-endian, as in
 //! every entry body.
 //!
-//! A type declares its layout once, with `fields!` or `variants!`, which generate both the encoder and the decoder.
+//! A type declares its layout once, with `fields!` or `variants!`. These macros generate both the encoder and the
+//! decoder.
 //!
 //! Decoding never panics, and never preallocates based on a length that it has read: a list grows as its elements are
 //! decoded.
@@ -66,7 +67,8 @@ impl Writer {
         self.u32(u32::try_from(bytes.len()).expect("far less than 4 GiB"));
         self.bytes.extend_from_slice(bytes);
     }
-    /// Writes tag 4, the IPv4 address and the port, or tag 6, the IPv6 address, the port, the flow label and the scope.
+    /// Writes an IPv4 address as tag 4, address and port. Writes an IPv6 address as tag 6, address, port, flow label
+    /// and scope.
     pub fn address(&mut self, address: SocketAddr) {
         match address {
             SocketAddr::V4(address) => {
@@ -101,7 +103,7 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Checks checksum and format. Returns the tag and a reader of the fields.
+    /// Checks the checksum and the format. Returns the tag, and a reader for the fields.
     pub fn new(body: &'a [u8], format: u8) -> Result<(u8, Self), DecodeError> {
         let (crc, rest) = body.split_first_chunk::<4>().ok_or(DecodeError)?;
         if crc32c::crc32c(rest) != u32::from_be_bytes(*crc) {
@@ -124,7 +126,7 @@ impl<'a> Reader<'a> {
     pub fn get<T: Field>(&mut self) -> Result<T, DecodeError> {
         T::read(self)
     }
-    /// Reads a value, and rejects it unless it is valid.
+    /// Reads a value, and rejects it if it is invalid.
     pub fn get_if<T: Field>(&mut self, is_valid: impl Fn(&T) -> bool) -> Result<T, DecodeError> {
         Some(self.get()?).filter(is_valid).ok_or(DecodeError)
     }
@@ -324,7 +326,7 @@ values! {
 
 fields!(Position { epoch, end });
 
-/// Inside a body, the tag of an enum is one byte before its fields.
+/// Inside a body, an enum is encoded as a one-byte tag followed by the fields.
 impl<V: Variants> Field for V {
     fn write(&self, writer: &mut Writer) {
         writer.u8(self.tag());

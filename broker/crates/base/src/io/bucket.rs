@@ -51,7 +51,7 @@ pub struct ListedObject {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BucketError {
     pub kind: BucketErrorKind,
-    /// Name of the object or folder that the failed request was for.
+    /// Name of the object or folder for which the request failed.
     pub name: Box<str>,
     /// One line for the operator, without credentials. May be empty.
     pub cause: Box<str>,
@@ -63,7 +63,8 @@ pub enum BucketErrorKind {
     Exists,
     /// The bytes fail their checksum, or are not the expected ones.
     Damaged,
-    /// The bucket is unreachable, is too slow, or rejected the request. This says nothing about the object.
+    /// The bucket is unreachable, is too slow, or rejected the request. This error says nothing about the state of the
+    /// object.
     Unavailable,
 }
 

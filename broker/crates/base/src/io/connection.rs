@@ -8,8 +8,8 @@ use corelog_protocol::ids::BrokerId;
 use super::memory::Piece;
 use super::time::Wall;
 
-/// A connection on this shard. The driver chooses a small, reusable `index`, and a `generation` that changes with each
-/// reuse, so that a late completion cannot affect the next connection with the same index.
+/// A connection on this shard. The driver chooses a small `index`, which it may reuse later. The `generation` changes
+/// with each reuse, so that a late completion cannot affect the next connection with the same index.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Conn {
     pub index: u32,
@@ -29,15 +29,15 @@ impl RemoteAddr {
     }
 }
 
-/// The name of a listener. When a client connects through a listener, it is given the addresses of the brokers'
-/// listeners with the same name.
+/// The name of a listener. A client that connects through a listener is given, for each broker, the address of the
+/// listener that has the same name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct ListenerName([u8; Self::BYTES_MAX]);
 
 impl ListenerName {
     pub const BYTES_MAX: usize = 16;
 
-    /// The listeners in `listen` and `kafka.listen`, whose name is empty.
+    /// The empty name, which belongs to the listeners in `listen` and `kafka.listen`.
     pub const MAIN: Self = Self([0; Self::BYTES_MAX]);
 
     /// Returns `None` unless the text consists of 1 to [`Self::BYTES_MAX`] letters, digits, `-` and `_`. As in Kafka,
@@ -76,20 +76,20 @@ pub enum Transport {
     ClusterKey(KeyHolder),
 }
 
-/// The parts of a client certificate from which its principal can be derived.
+/// The parts of a client certificate from which the client's principal can be derived.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CertificateNames {
     /// The certificate's subject in RFC 2253 format, as Java prints it: `CN=shop,OU=prod,O=acme`.
     pub subject: String,
-    /// The subject's common name, or `None` unless there is exactly one. If there were two, different programs would
-    /// pick different names.
+    /// The subject's common name, if it has exactly one. If there were two, different programs would pick different
+    /// names.
     pub common_name: Option<String>,
-    /// The URI among the subject alternative names, or `None` unless there is exactly one.
+    /// The URI among the subject alternative names, if there is exactly one URI.
     pub uri: Option<String>,
 }
 
 impl CertificateNames {
-    /// The names of a certificate with this subject, which begins with its common name.
+    /// Returns the names of a certificate that has this subject. The subject must begin with the common name.
     #[doc(hidden)]
     pub fn for_test(subject: &str) -> Box<Self> {
         let first = subject.split(',').next().unwrap_or_default();
@@ -109,11 +109,12 @@ pub enum KeyHolder {
     AdminPort,
 }
 
-/// A connection attempt that the shard requested with `Effect::Dial`. Never reused during a shard's lifetime.
+/// Identifies a connection attempt that the shard requested with `Effect::Dial`. An id is never reused during a shard's
+/// lifetime.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct DialId(pub u64);
 
-/// Collects the sends of one step of a shard.
+/// Collects the sends that a shard issues in one step.
 pub trait SendQueue {
     /// Queues these pieces to be sent on the connection, in order.
     fn push_send(&mut self, conn: Conn, pieces: impl IntoIterator<Item = Piece>);

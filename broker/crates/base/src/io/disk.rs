@@ -34,11 +34,11 @@ impl DiskPath {
     }
 }
 
-/// Collects the I/O requests of one step of a shard.
+/// Collects the I/O requests that a shard issues in one step.
 pub trait DiskQueue {
     fn push_disk_request(&mut self, op: OpId, request: DiskRequest);
 
-    /// Runs a long computation outside the shard's steps. A queue without a driver runs it immediately.
+    /// Runs a long computation outside the shard's steps. If the queue has no driver, the computation runs immediately.
     fn push_task(&mut self, task: Task) {
         task.run();
     }
@@ -55,10 +55,10 @@ impl DiskQueue for VecDeque<(OpId, DiskRequest)> {
 /// only after the other has completed.
 ///
 /// Positions and lengths of `Read`, `Write` and `Zero` are multiples of `BLOCK_BYTES`. `Write` owns one reference to
-/// its slot, which is released on completion. `Read` fills a slot that the shard keeps.
+/// its slot, and that reference is released on completion. `Read` fills a slot that the shard keeps.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskRequest {
-    /// Creates a folder with its parents, and makes their directory entries durable.
+    /// Creates a folder and its parent folders, and makes their directory entries durable.
     MakeFolder { path: DiskPath },
     /// Lists the files of a folder, sorted by name. A folder that does not exist is empty.
     List { path: DiskPath },
@@ -71,13 +71,14 @@ pub enum DiskRequest {
     Read { file: FileId, position: u64, slot: Slot, len: u32 },
     /// Writes the first `len` bytes of the slot at `position`.
     Write { file: FileId, position: u64, slot: Slot, len: u32 },
-    /// Writes zeros, so that later writes to this range are pure overwrites that need not convert unwritten extents.
+    /// Writes zeros, so that later writes to this range are pure overwrites. Such writes do not have to convert
+    /// unwritten extents.
     Zero { file: FileId, position: u64, len: u32 },
     /// `fdatasync`. Covers the writes whose completion was reported before this request was submitted.
     Flush { file: FileId },
     /// Makes the creations, renames and removals in a folder durable.
     SyncFolder { path: DiskPath },
-    /// Renames an open file within its data directory. Replaces an existing file of the new name.
+    /// Renames an open file within its data directory. If a file with the new name exists, it is replaced.
     Rename { file: FileId, to: DiskPath },
     /// Closes a file, which must have no requests in flight.
     Close { file: FileId },

@@ -1,4 +1,4 @@
-//! A slab of jobs in flight. Each key carries a generation, so a late reply to a finished job never reaches the next
+//! A slab of jobs in flight. Each key carries a generation, so a late reply for a finished job never reaches the next
 //! job in the same slot.
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

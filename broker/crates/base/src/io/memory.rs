@@ -35,10 +35,11 @@ impl Piece {
     }
 }
 
-/// The pool as a state machine sees it. The driver implements it over DMA buffers, the simulator over plain vectors.
+/// The pool as a state machine sees it. The driver implements it with DMA buffers, and the simulator implements it with
+/// plain vectors.
 pub trait Memory {
-    /// Returns a slot of at least `bytes` (rounded up to [`slot_bytes`]), with one reference and unspecified contents.
-    /// Never fails, because enforcing budgets is up to the caller.
+    /// Returns a slot of at least `bytes` (rounded up to [`slot_bytes`]). The slot has one reference, and its contents
+    /// are unspecified. Never fails, because the caller is responsible for enforcing budgets.
     fn allocate(&mut self, bytes: usize) -> Slot;
 
     /// Size of the slot in bytes.
@@ -58,10 +59,10 @@ pub trait Memory {
     /// Adds a reference.
     fn retain(&mut self, slot: Slot);
 
-    /// Releases a reference. The last one frees the slot.
+    /// Releases a reference. Releasing the last reference frees the slot.
     fn release(&mut self, slot: Slot);
 
-    /// Bytes of all slots that have a reference.
+    /// Total size of all slots that are still referenced, in bytes.
     fn used_bytes(&self) -> usize;
 
     /// Returns a copy of `bytes` in a new slot. The caller owns its reference.
@@ -71,7 +72,8 @@ pub trait Memory {
         Piece::new(slot, 0, bytes.len())
     }
 
-    /// Like [`Self::copy_in`], for bytes that came from another shard. A pool may keep the vector instead of a copy.
+    /// Like [`Self::copy_in`], for bytes that came from another shard. A pool may keep the vector instead of copying
+    /// it.
     fn move_in(&mut self, bytes: Vec<u8>) -> Piece {
         self.copy_in(&bytes)
     }

@@ -46,7 +46,7 @@ impl fmt::Debug for Task {
 }
 
 impl<T> Pending<T> {
-    /// Whether the task has not finished yet.
+    /// True until the task has finished.
     pub fn is_waiting(&self) -> bool {
         Arc::strong_count(&self.0) > 1
     }

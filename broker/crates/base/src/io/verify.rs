@@ -20,13 +20,13 @@ pub enum Credential {
 pub struct PasswordCheck {
     pub password: SecretSlice<u8>,
     pub mechanism: Mechanism,
-    /// The current verifier, plus the previous one during a rotation. For an unknown user, a verifier that no password
-    /// matches.
+    /// The current verifier, plus the previous one during a rotation. If the user is unknown, this holds a verifier
+    /// that matches no password.
     pub verifiers: Vec<Verifier>,
 }
 
 impl PasswordCheck {
-    /// Runs PBKDF2 for each verifier until one matches, which takes milliseconds.
+    /// Runs PBKDF2 for each verifier until one matches. This call takes milliseconds.
     pub fn run(&self) -> Verdict {
         let password = self.password.expose_secret();
         match self

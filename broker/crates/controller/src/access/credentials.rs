@@ -24,8 +24,8 @@ pub struct Credential {
     valid_until: Wall,
 }
 
-/// The credentials of one user. Each mechanism has at most two: the current one, and the previous one with the same salt
-/// and iterations.
+/// The credentials of one user. Each mechanism has at most two: the current one and the previous one. The two share the
+/// same salt and iteration count.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Credentials {
     /// The credentials, sorted by mechanism. The current credential comes before the previous one.
@@ -55,8 +55,8 @@ impl Credentials {
         self.of(mechanism).filter(move |credential| now < credential.valid_until)
     }
 
-    /// Returns when a credential expires, which is `Wall(i64::MAX)` for a current credential. Returns `None` if the
-    /// user has no credential with this id.
+    /// Returns the time at which a credential expires. For a current credential, that time is `Wall(i64::MAX)`. Returns
+    /// `None` if the user has no credential with this id.
     pub fn valid_until(&self, id: CredentialId) -> Option<Wall> {
         let found = self.list.iter().find(|credential| credential.id == id);
         found.map(|credential| credential.valid_until)
@@ -93,11 +93,11 @@ impl Credentials {
     }
 
     /// Like [`Self::set`], for a request that covers only one mechanism. If the request replaces a password, the other
-    /// mechanism's credentials with ids up to `last_old` are removed too. Those credentials may have been derived from
-    /// the old password, which may have leaked.
+    /// mechanism's credentials are removed too, provided that their ids are at most `last_old`. Those credentials may
+    /// have been derived from the old password, which may have leaked.
     ///
-    /// Setting a password for one mechanism and then the other keeps both credentials, because the second request
-    /// replaces nothing.
+    /// If a user sets a password for one mechanism and then for the other, both credentials are kept, because the
+    /// second request replaces nothing.
     pub(super) fn set_and_retire(&mut self, credential: Credential, last_old: CredentialId) {
         let current = self.of(credential.mechanism).next();
         // A retried request has the same verifier, and does not count as replacing the password.
@@ -114,7 +114,7 @@ impl Credentials {
         self.list.len() < before
     }
 
-    /// Adds the current credentials of `before` as previous ones, which expire at `until`.
+    /// Takes the current credentials from `before`, and adds them as previous credentials that expire at `until`.
     pub(super) fn keep_previous(&mut self, before: &Self, until: Wall) -> Result<(), AccessError> {
         let valid_until = until.min(Wall(NEVER.0 - 1));
         for previous in before.list.iter().filter(|credential| credential.is_current()) {

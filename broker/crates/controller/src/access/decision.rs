@@ -1,4 +1,4 @@
-//! Decides whether a principal may perform an operation. The first of these that applies decides:
+//! Decides whether a principal may perform an operation. The first applicable item in this list determines the result:
 //!
 //! 1. A member of `admin` may do everything except change the audit log. No other principal has any permission on that
 //!    log.
@@ -91,8 +91,8 @@ impl AccessTable {
         allowing.map(Decision::Rule).or_else(role).unwrap_or(Decision::NoRule)
     }
 
-    /// Whether the operation is allowed on every resource of this kind, now and under any future name. The internal topic
-    /// does not count. Reads all rules of the principal for this kind.
+    /// Whether the operation is allowed on every resource of this kind, including any that is created later. The
+    /// internal topic does not count. This reads all of the principal's rules for this kind.
     pub fn allows_every(
         &self,
         principal: &Principal,
@@ -114,8 +114,8 @@ impl AccessTable {
         is_allowed
     }
 
-    /// Whether the operation is allowed on at least one possible name of this kind, which is what obtaining a producer
-    /// id requires. The internal topic does not count.
+    /// Whether the operation is allowed on at least one possible name of this kind. A client needs such a permission to
+    /// obtain a producer id. The internal topic does not count.
     pub fn allows_some(
         &self,
         principal: &Principal,
@@ -135,7 +135,7 @@ impl AccessTable {
                 self.decide(principal, host, operation, kind, &format!("{prefix}\0")).is_allowed()
             }
         };
-        // Test the wildcard first, which covers the permissions that come from built-in roles.
+        // Test the wildcard first. This test covers the permissions that come from built-in roles.
         has_allowed_name(&Pattern::Literal(WILDCARD.into()))
             || self
                 .rules_of_kind(principal, host, kind)
@@ -147,8 +147,8 @@ impl AccessTable {
         self.built_in_roles(principal).any(|role| role == BuiltInRole::Admin)
     }
 
-    /// Returns a principal's permissions on the audit log. Even an admin can neither forge nor remove audit log lines.
-    /// The brokers write the lines using the cluster key, which is exempt from ACL rules.
+    /// Returns a principal's permissions on the audit log. Not even an admin can forge or remove audit log lines. The
+    /// brokers write the lines using the cluster key, which is exempt from ACL rules.
     fn rights_on_audit(&self, principal: &Principal) -> Operations {
         match self.is_admin(principal) {
             true => {
@@ -171,7 +171,7 @@ impl AccessTable {
         self.built_in_roles(principal).find(|&role| rights_of(role, kind).contains(operation))
     }
 
-    /// The rules for this kind of resource that apply to the principal, to its roles, and to everyone.
+    /// The rules that cover this kind of resource and that name the principal, one of its roles, or everyone.
     fn indexes<'a>(
         &'a self,
         principal: &Principal,

@@ -1,5 +1,5 @@
-//! Edits the table of users, roles and ACL rules. A change is applied to a copy, so one that is rejected halfway has no
-//! effect.
+//! Edits the table of users, roles and ACL rules. A change is applied to a copy, so a change that is rejected halfway
+//! has no effect.
 
 use std::sync::Arc;
 
@@ -50,9 +50,9 @@ variants!(AccessError {
 });
 
 impl AccessTable {
-    /// Returns the first table of a cluster, whose only user is a member of `admin`.
+    /// Returns a cluster's first table. The table has a single user, who is a member of `admin`.
     ///
-    /// This works only once, so a restart never restores the password from the cluster key.
+    /// This works only once, so a restart never resets the password to the one from the cluster key.
     pub(crate) fn with_first_admin(
         &self,
         name: &str,
@@ -115,7 +115,7 @@ impl AccessTable {
         self.roles.keys().any(|member| self.is_admin(member) && can_log_in(member))
     }
 
-    /// Applies one edit. `last_old` is the highest credential id before the change that this edit belongs to.
+    /// Applies one edit of a change. `last_old` is the highest credential id that existed before that change.
     fn edit(
         &mut self,
         edit: &AccessEdit,

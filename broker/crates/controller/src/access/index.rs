@@ -1,4 +1,4 @@
-//! Indexes the ACL rules, so that those for one principal and one name can be found without a scan or an allocation.
+//! Indexes the ACL rules, so that the rules for a given principal and name can be found without scanning or allocating.
 
 use std::sync::Arc;
 
@@ -52,8 +52,8 @@ impl RuleIndex {
         existed
     }
 
-    /// Edits the list in which `rule` belongs. Drops the lists and principals that become empty, so that equal sets of
-    /// rules have equal indexes.
+    /// Edits the list in which `rule` belongs. Drops any list that becomes empty and any principal that has no rules
+    /// left, so that equal sets of rules have equal indexes.
     fn edit_list(&mut self, rule: &Rule, edit: impl FnOnce(&mut Vec<Rule>) -> bool) -> bool {
         let mut rules = self.by_principal.get(&rule.principal).cloned().unwrap_or_default();
         let of_kind = rules.of_kind_mut(rule.kind);

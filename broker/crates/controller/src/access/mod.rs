@@ -1,9 +1,9 @@
 //! Users, roles and ACL rules: the part of the metadata that controls authentication and authorization.
 //!
 //! [`AccessTable`] is built from persistent maps like the rest of the state, so the cost of a new view is proportional
-//! to the change. This file has the table and its lists. `edit.rs` changes it, `decision.rs` evaluates its rules,
-//! `index.rs` finds the rules for a name, `credentials.rs` has a user's verifiers, `quotas.rs` the quotas, and
-//! `naming/` the principals of certificates. `corelog_protocol::access` defines the terms.
+//! to the change. This file defines the table and its lists. `edit.rs` changes the table, `decision.rs` evaluates its
+//! rules, and `index.rs` finds the rules for a name. `credentials.rs` holds a user's verifiers, `quotas.rs` holds the
+//! quotas, and `naming/` maps certificates to principals. `corelog_protocol::access` defines the terms.
 
 mod credentials;
 mod decision;

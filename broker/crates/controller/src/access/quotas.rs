@@ -1,4 +1,5 @@
-//! Quotas, and the creators of topics. The shards enforce all quotas except the partition quota, which commands check.
+//! Quotas, and the creators of topics. The partition quota is checked when a command is applied. The shards enforce all
+//! other quotas.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use super::edit::encoded_bytes;
 use super::{AccessError, AccessTable};
 
 impl AccessTable {
-    /// The limit that applies to an identity: its own, or otherwise the default. `None` means unlimited.
+    /// Returns an identity's own limit if it has one, and the default limit otherwise. `None` means unlimited.
     pub fn limit(&self, principal: &Principal, kind: QuotaKind) -> Option<u64> {
         let limit_of = |user: Principal| self.limit_of(&user.into(), kind);
         limit_of(principal.clone()).or_else(|| limit_of(Principal::everyone()))
@@ -69,8 +70,8 @@ impl AccessTable {
         found.map(|(creator, _)| creator)
     }
 
-    /// Returns the table with a new topic's creator recorded. The version is unchanged, because no access decision is
-    /// affected.
+    /// Returns a copy of the table that records a new topic's creator. The version is unchanged, because no access
+    /// decision is affected.
     pub(crate) fn with_creator(
         &self,
         creator: &Principal,

@@ -1,5 +1,5 @@
-//! The table of topic configs, which has Kafka's configs and a few of Corelog's own. Each has a number in the metadata,
-//! a validation rule and a default.
+//! The table of topic configs. It contains Kafka's configs and a few of Corelog's own. Each config has a validation
+//! rule, a default, and a number that identifies it in the metadata.
 
 use corelog_protocol::message::STRING_BYTES_MAX;
 use corelog_protocol::pool::PoolName;
@@ -179,7 +179,7 @@ impl ConfigKey {
     /// Validates a value, and returns the canonical form that is stored: `+07` becomes `7`, and `TRUE` becomes `true`.
     pub(super) fn normalize(self, value: &str) -> Result<Box<str>, ConfigError> {
         let fits = |value: &String| value.len() <= STRING_BYTES_MAX;
-        // Check the length before normalizing too, to bound the work spent on a list.
+        // Check the length before normalizing as well as after, to bound the work spent on a list.
         let normal = match value.len() <= STRING_BYTES_MAX {
             true => self.definition().rule.normalize(value.trim()).filter(fits),
             false => None,

@@ -57,7 +57,7 @@ impl ConfigError {
 
 impl ConfigEdit {
     /// # Errors
-    /// If no topic can accept this change.
+    /// If the change is invalid for every topic.
     pub fn new(name: &str, action: ConfigAction, value: &str) -> Result<Self, ConfigError> {
         Self::of_key(ConfigKey::with_name(name).ok_or(ConfigError::UnknownName)?, action, value)
     }
@@ -80,8 +80,8 @@ impl ConfigEdit {
     }
 
     /// Handles an edit that deletes the retention config. If the operator's default retention is longer than the
-    /// built-in default, the deletion becomes an edit that sets the operator's default. The topic thus gets the longer
-    /// of the two, so a client loses no records, whichever default it expected.
+    /// built-in default, the deletion is replaced by an edit that sets the retention to the operator's default. The
+    /// topic thus gets the longer of the two defaults, so a client loses no records, whichever default it expected.
     pub fn with_default_retention(self, retention_ms: Option<u64>) -> Self {
         let is_longer = retention_ms.is_none_or(|ms| ms > RETENTION_MS_DEFAULT);
         if !is_longer || (self.key, self.action) != (ConfigKey::RETENTION_MS, ConfigAction::Delete)
@@ -93,15 +93,16 @@ impl ConfigEdit {
 }
 
 impl TopicConfigs {
-    /// The configs of a new topic with these settings. Settings that have their default value are left unset.
+    /// Returns the configs for a new topic that has these settings. Settings that have their default value are left
+    /// unset.
     pub fn of(settings: TopicSettings) -> Self {
         let mut configs = Self::default();
         configs.adopt(settings);
         configs
     }
 
-    /// Gives a new topic the operator's default retention, unless the topic sets its own. Under a policy without
-    /// `delete`, the retention has no effect until the policy is changed.
+    /// Gives a new topic the operator's default retention, unless the topic sets its own. The retention takes effect
+    /// only once the topic's policy includes `delete`.
     pub fn with_default_retention(mut self, retention_ms: Option<u64>) -> Self {
         let key = ConfigKey::RETENTION_MS;
         if self.get(key).is_none() && retention_ms != Some(RETENTION_MS_DEFAULT) {
@@ -125,8 +126,8 @@ impl TopicConfigs {
         self.value(key).parse().expect("values are checked before they are stored")
     }
 
-    /// Maximum number of replicas that the Kafka port lists for a partition: the replication factor that a Kafka client
-    /// requested, if any.
+    /// Maximum number of replicas that the Kafka port lists for a partition. If a Kafka client requested a replication
+    /// factor, this is that factor.
     pub fn listed_replicas_max(&self) -> usize {
         self.integer(ConfigKey::KAFKA_FACTOR) as usize
     }
@@ -188,9 +189,9 @@ impl TopicConfigs {
     pub fn settings(&self, partitions: u32) -> TopicSettings {
         let compacts = self.has_policy("compact");
         let deletes = self.has_policy("delete");
-        // A negative retention means unlimited. A retention of 0 means to keep nothing, and becomes 1, the smallest
-        // retention that the log supports. Without the delete policy, a retention config stays in the list but has no
-        // effect.
+        // A negative retention means unlimited. A retention of 0 means "keep nothing". It is mapped to 1, which is the
+        // smallest retention that the log supports. Without the delete policy, a retention config stays in the list but
+        // has no effect.
         let retention = |key| {
             let limit = u64::try_from(self.integer(key)).ok();
             limit.filter(|_| deletes).map(|limit| limit.max(1))

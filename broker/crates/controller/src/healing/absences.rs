@@ -10,11 +10,12 @@ use corelog_protocol::plan::is_on_dead_disk;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Absences {
     brokers: BTreeMap<BrokerId, Presence>,
-    /// Failed and missing disks that have replicas.
+    /// The disks that hold replicas and have failed or are missing.
     disks: BTreeMap<(BrokerId, u16), Monotonic>,
-    /// When an operator asked to replace all brokers that were absent at that time, no matter how many.
+    /// The time at which an operator asked to replace all brokers that were absent then, no matter how many there were.
     accepted_at: Option<Monotonic>,
-    /// When this broker lost its link to each other broker. Tracked even while this broker is not the leader.
+    /// For each other broker, the time at which this broker lost its link to it. These times are tracked even while
+    /// this broker is not the leader.
     link_lost_at: BTreeMap<BrokerId, Monotonic>,
 }
 
@@ -34,7 +35,7 @@ enum Presence {
 /// The differences between two checks of the brokers.
 pub(super) struct Changes {
     pub is_any: bool,
-    /// Length of the longest absence from which a broker has returned, or 0 if none has.
+    /// The length of the longest absence that has ended, or 0 if no broker has returned.
     pub longest_ended: Nanos,
 }
 
@@ -52,8 +53,8 @@ impl Absences {
         self.link_lost_at.remove(&broker);
     }
 
-    /// Updates the absences from the cluster status. A broker that disappears again within `proof` of its return is
-    /// considered to be in a crash loop, and its earlier absence continues.
+    /// Updates the absences from the cluster status. If a broker returns and then disappears again within `proof`, it
+    /// is considered to be in a crash loop, and its earlier absence continues.
     pub fn update(&mut self, now: Monotonic, status: &ClusterStatusReply, proof: Nanos) -> Changes {
         let before = std::mem::take(&mut self.brokers);
         let mut longest_ended = Nanos(0);
@@ -134,7 +135,7 @@ impl Absences {
         absent
     }
 
-    /// Whether a third of the brokers, and at least two, have disappeared within `window`.
+    /// True if at least a third of the brokers, and no fewer than two, have disappeared within `window`.
     ///
     /// An absent broker without replicas has already been healed, and counts neither as absent nor toward the total.
     pub fn are_too_many(&self, status: &ClusterStatusReply, window: Nanos) -> bool {

@@ -1,6 +1,6 @@
 //! Self-healing: the controller leader rebuilds the replicas of dead brokers and disks, and rebalances onto new
-//! brokers. This is pure logic that takes a cluster status and returns operations, which must pass the same
-//! preconditions as an operator's.
+//! brokers. This is pure logic that takes a cluster status and returns operations. These must meet the same
+//! preconditions as an operator's commands.
 //!
 //! ```text
 //! broker or disk absent ──30 s──► its vote moves (`votes.rs`) ──`replace_after`──► its replicas are lost, and rebuilt
@@ -30,12 +30,12 @@ use crate::membership::Facts;
 use crate::raft::MemberChange;
 
 const CHECK_EVERY: Nanos = Nanos::from_secs(1);
-/// After this time, which is longer than a restart takes, an absent broker loses its vote, and any replica copying to
-/// that broker is canceled. A broker that has been back for this long counts as recovered.
+/// Once a broker has been absent for this long, it loses its vote, and any replica copy that targets it is canceled. A
+/// restart takes less time than this. A broker that has been back for this long counts as recovered.
 const VOTE_PATIENCE: Nanos = Nanos::from_secs(30);
-/// A canceled or dropped step is retried after this time. Each attempt may pause its lane.
+/// A canceled or dropped step is retried after this time. Each attempt may pause the affected lane.
 const RETRY_AFTER: Nanos = Nanos::from_secs(30);
-/// An operator's command counts as finished once it has started no step for this long.
+/// An operator's command counts as finished once this much time has passed without it starting a new step.
 const OPERATOR_PATIENCE: Nanos = Nanos::from_secs(30);
 
 /// Heals the cluster as described in the module docs. Acts only while this broker is the controller leader.
@@ -48,14 +48,15 @@ pub struct Healer {
     steady_at: Monotonic,
     /// Set when a rebalance is due, and kept until the cluster is balanced.
     is_sharing: bool,
-    /// The lane in which an operator last replaced an absent broker, and when that replacement was last seen running.
+    /// The lane in which an operator last replaced an absent broker, and the last time at which that replacement was
+    /// seen to be running.
     operator: Option<(LaneId, Monotonic)>,
     /// The steps that are running, or that were started or running within the last `RETRY_AFTER`.
     begun: Vec<(Operation, Monotonic)>,
     status: HealingStatus,
 }
 
-/// The steps that a check finds, and the state to report.
+/// The result of a check: the steps to take, and the state to report.
 struct Verdict {
     state: HealingState,
     steps: Vec<Operation>,
@@ -110,8 +111,8 @@ impl Healer {
         self.status
     }
 
-    /// Called before an operator's operation is proposed. `present` holds the current replicas of the lane that the
-    /// operation reassigns.
+    /// Called before an operator's operation is proposed. If the operation reassigns a lane, `present` holds that
+    /// lane's current replicas.
     pub fn on_operation(&mut self, now: Monotonic, operation: &Operation, present: &[BrokerId]) {
         match operation {
             Operation::PauseHealing { is_paused: false } => return self.absences.accept(now),
@@ -160,8 +161,8 @@ impl Healer {
             return cancellations;
         }
 
-        // The steps of a repair are independent. The steps of a rebalance build on each other, so they all wait for the
-        // first one.
+        // The steps of a repair are independent. The steps of a rebalance build on each other, so the later steps must
+        // wait for the first.
         let is_ready = |step: &Operation| {
             self.begun.iter().all(|(begun, _)| begun != step) && is_possible(step)
         };
@@ -186,7 +187,7 @@ impl Healer {
         votes::next_change(facts, &is_dead, &has_lasted)
     }
 
-    /// The steps that cancel copies that cannot finish because their target is full, has failed or is hung.
+    /// Returns the steps that cancel stuck copies. A copy cannot finish if its target is full, has failed or is hung.
     fn cancellations(&self, now: Monotonic, status: &ClusterStatusReply) -> Vec<Operation> {
         let patience = self.scaled(VOTE_PATIENCE, 1);
         let is_stuck = |new: &ReplicaStatus| {
@@ -210,8 +211,8 @@ impl Healer {
             .collect()
     }
 
-    /// Caps a delay at `replace_after / parts`, so that the delays keep their relative order even with a short
-    /// `replace_after`.
+    /// Caps a delay at `replace_after / parts`, so that the delays keep their relative order even if `replace_after` is
+    /// short.
     fn scaled(&self, delay: Nanos, parts: u64) -> Nanos {
         delay.min(Nanos(self.replace_after.0 / parts))
     }
@@ -232,8 +233,8 @@ impl Healer {
         if changes.longest_ended >= self.replace_after {
             self.steady_at = now + self.replace_after;
         }
-        // Outside a rebalance, a running copy belongs to an operator's command or to a repair, and more steps may
-        // follow.
+        // If no rebalance is in progress, a running copy must belong to an operator's command or to a repair, and more
+        // steps may follow it.
         if !self.is_sharing && status.lanes.iter().any(is_being_copied) {
             self.on_disturbance(now);
         }

@@ -4,9 +4,9 @@
 //! voters 1 2 (3), learner 4    ──► voters 1 2 4, learner (3)       (n): dead
 //! voters 1 2 3 4 (5)           ──► voters 1 2 3, learners 4 (5)
 //! ```
-//! Five voters of which one is dead survive one more failure, and so do three live voters. Shrinking to three is still
-//! better, because it leaves a live learner that can replace the next voter that fails. When the dead broker returns,
-//! `membership.rs` restores five voters.
+//! A group of five voters, one of them dead, survives one more failure. So does a group of three live voters. Shrinking
+//! to three is still better, because it leaves a live learner that can replace the next voter that fails. When the dead
+//! broker returns, `membership.rs` restores five voters.
 
 use std::cmp::Reverse;
 
@@ -15,8 +15,9 @@ use corelog_protocol::ids::BrokerId;
 use crate::membership::{Facts, broker_of, is_majority_alive, member_id};
 use crate::raft::{MemberChange, ReplicaId};
 
-/// Returns the change that demotes a dead voter or, failing that, one that spreads the voters over the racks.
-/// `has_lasted` returns whether a broker has been present long enough to receive a vote for rack diversity.
+/// Returns the change that demotes a dead voter. If there is no such change, returns one that spreads the voters over
+/// the racks. `has_lasted` returns whether a broker has been present long enough to be made a voter for the sake of
+/// rack diversity.
 pub(super) fn next_change(
     facts: &Facts<'_>,
     is_dead: &dyn Fn(BrokerId) -> bool,
@@ -70,7 +71,7 @@ impl Group<'_> {
         self.voters.iter().copied().filter(|id| *id != except).collect()
     }
 
-    /// Number of voters in the broker's rack, other than `except`.
+    /// Number of voters in the broker's rack, not counting `except`.
     fn in_rack(&self, of: BrokerId, except: BrokerId) -> usize {
         self.facts.in_rack(of, &self.voters_except(except))
     }

@@ -1,4 +1,4 @@
-//! Conversion between this module's types and those of the `raft` crate, which only this module uses.
+//! Converts between this module's types and the `raft` crate's types. No other module uses that crate.
 //!
 //! The steps of a membership change are stored in an entry's context, in Corelog's format. The crate keeps its own
 //! protobuf copy in a proposal's data, and parses it only there, so its parser never sees bytes from a disk or a peer.

@@ -13,12 +13,12 @@ pub enum Refused {
     /// A reply from a broker that is not, or is no longer, a member.
     #[error("{} is not a member", from.0)]
     UnknownSender { from: ReplicaId },
-    /// The sender claims entries that this leader never had.
+    /// The sender claims to have entries that this leader never had.
     #[error("member {} claims entry {index}, which this leader never had", from.0)]
     AheadOfLeader { from: ReplicaId, index: u64 },
     /// The leader knows that this member once had entries that are now missing, so the member's disk was lost or is an
-    /// old copy. The member's votes may be lost as well, so it must not participate until it restarts with an empty
-    /// disk.
+    /// old copy. The member's votes may be lost as well, so the member must not participate until it restarts with an
+    /// empty disk.
     #[error(
         "this replica had entry {known} and now ends at {last}: its disk was lost or is an old \
          one; start it with an empty data directory"
@@ -48,8 +48,8 @@ impl LocalState {
             return Err(Refused::WrongRecipient { to: message.to });
         }
         match &message.body {
-            // The leader never sends a commit index above the entries that it knows this member to have. A higher index
-            // therefore means that this member has lost entries.
+            // The leader never sends a commit index beyond the last entry that this member is known to have. A higher
+            // index therefore means that this member has lost entries.
             PeerBody::Heartbeat { commit }
                 if message.term >= self.term && *commit > self.last_index =>
             {

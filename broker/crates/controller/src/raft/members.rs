@@ -1,5 +1,5 @@
-//! Members of the group: voters, learners, and two sets of voters while several voters change at once (joint
-//! consensus).
+//! The members of the group: voters and learners. While several voters are changing at once, there are two sets of
+//! voters (joint consensus).
 
 use corelog_base::codec::{DecodeError, fields, values, variants};
 
@@ -24,12 +24,12 @@ impl ReplicaId {
 /// The membership as of the entries so far. All lists are sorted.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// The voters, a majority of which elects leaders and commits entries. The list is empty only on a member that has
-    /// not joined yet.
+    /// The voters. A majority of them is needed to elect a leader or to commit an entry. The list is empty only on a
+    /// member that has not joined yet.
     pub voters: Vec<ReplicaId>,
     /// Learners receive all entries, but do not vote or count towards commits.
     pub learners: Vec<ReplicaId>,
-    /// The voters from before the change in progress. A majority of these is needed as well.
+    /// The voters from before the current change began. A majority of these voters is needed as well.
     pub voters_outgoing: Vec<ReplicaId>,
     /// Outgoing voters that will be learners.
     pub learners_next: Vec<ReplicaId>,
@@ -84,7 +84,7 @@ impl Members {
         self.is_only_voter(id) && self.learners.is_empty()
     }
 
-    /// Returns false if no committed change could lead to this membership.
+    /// Returns false if this membership could not result from any committed change.
     pub fn is_valid(&self) -> bool {
         let lists = [&self.voters, &self.learners, &self.voters_outgoing, &self.learners_next];
         let are_sorted = lists.iter().all(|list| list.windows(2).all(|pair| pair[0] < pair[1]));

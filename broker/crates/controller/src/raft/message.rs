@@ -50,7 +50,8 @@ pub enum PeerBody {
         entries: Vec<LogEntry>,
     },
     /// The reply to `Append`. If there is no hint, all entries through `index` are durable and match the leader's.
-    /// Otherwise the entry after `index` did not match, and the hint is the index and term at which the logs may match.
+    /// Otherwise the entry after `index` did not match, and the hint gives an index and term at which the logs may
+    /// match.
     AppendReply {
         index: u64,
         commit: u64,
@@ -80,7 +81,8 @@ pub enum PeerBody {
     },
     /// Asks the receiver to start an election now, because the leader is transferring leadership to it.
     TimeoutNow,
-    /// The sender has lost its log. The leader forgets what the sender has acknowledged, and sends it a snapshot.
+    /// The sender has lost its log. The leader forgets what the sender has acknowledged, and sends the sender a
+    /// snapshot.
     LogLost,
     /// Asks a voter for its term, see `node/read_index.rs`. The term of this message has no effect.
     ReadIndex {
@@ -105,7 +107,7 @@ impl PeerMessage {
         Some(Self { from, to, term, body }).filter(Self::is_sensible).ok_or(DecodeError)
     }
 
-    /// Whether the indexes are consecutive, and the terms never decrease or exceed the sender's term.
+    /// True if the indexes are consecutive, the terms never decrease, and no term exceeds the sender's term.
     fn is_sensible(&self) -> bool {
         self.from != self.to
             && (1..=NUMBER_MAX).contains(&self.term)

@@ -1,4 +1,5 @@
-//! One member of the Raft group that agrees on the order of metadata commands, as a plain state machine.
+//! One member of the metadata's Raft group, implemented as a plain state machine. The group agrees on the order of
+//! metadata commands.
 //!
 //! ```text
 //!   tick ──┐                                  ┌──► Append (records for lane 0)
@@ -6,13 +7,13 @@
 //! propose ─┼──►  RaftNode  ──►  poll()  ──────┼──► Committed, InstallSnapshot (for the state)
 //! durable ─┘                                  └──► Status, Members, Dropped, SnapshotWanted
 //! ```
-//! The published `raft` crate implements the protocol. This module connects it to disk, network and time, all of which
-//! are passed as values.
+//! The published `raft` crate implements the protocol. This module connects that crate to the disk, the network and the
+//! clock. All interaction with those happens through plain values.
 //!
 //! Invariants:
 //!
 //! - Nothing here knows about logs, shards or the meaning of a command.
-//! - No vote or acknowledgment is sent before all earlier records are durable.
+//! - A vote or an acknowledgment is sent only after all earlier records are durable.
 //! - A command is reported as committed only when it is durable on this broker too.
 //! - Two runs with the same inputs and random numbers are identical.
 //!

@@ -1,5 +1,6 @@
-//! One member of the Raft group. It wraps a node from the `raft` crate and adds what that crate leaves to the
-//! application: ordering disk writes before sends, membership, snapshots, and tracking where each proposal came from.
+//! One member of the Raft group. It wraps a node from the `raft` crate and does the work that the crate leaves to the
+//! application: it holds messages until the disk writes they depend on are durable, manages membership and snapshots,
+//! and tracks where each proposal came from.
 //!
 //! ```text
 //! tick, message, proposal ─►  crate  ─► records (numbered) ─► disk ─► on_durable(n) ─┐
@@ -11,7 +12,7 @@
 //! ```
 //! Several records may be in flight to the disk, and nothing here waits for them. Time arrives as ticks. Election
 //! timeouts come from the caller's random number generator. The crate draws its own timeouts from the operating
-//! system's generator, but they are overwritten before the crate uses them.
+//! system's generator, but this module overwrites them before the crate uses them.
 
 mod read_index;
 mod ready;
@@ -97,7 +98,7 @@ struct Disk {
     /// All records up to and including this one are durable.
     durable: RecordNumber,
     in_flight: VecDeque<InFlight>,
-    /// Term and vote of the last hard state record, and the number of that record.
+    /// The term and vote in the last hard state record, together with that record's number.
     vote: (u64, u64),
     vote_record: RecordNumber,
     /// The commit index at startup. It was read from disk, so membership changes up to this index need no new hard
@@ -168,14 +169,14 @@ pub struct RaftNode {
 
 impl RaftNode {
     /// Creates a founding member of a new group. All founding members must start with the same membership and
-    /// serialized state. Members added later use [`Self::join`].
+    /// serialized state. A member that is added later uses [`Self::join`].
     pub fn bootstrap(
         config: RaftNodeConfig,
         members: Members,
         image: Bytes,
         random: Random,
     ) -> Self {
-        // The log begins with a snapshot, so that a log never exists without a membership.
+        // The log begins with a snapshot, so that every log has a membership.
         let snapshot = Snapshot { index: 1, term: 1, members, image };
         let hard = HardState { term: 1, vote: None, commit: 1 };
         let recovered = Recovered { hard, snapshot: Some(snapshot.clone()), log: VecDeque::new() };
@@ -190,8 +191,8 @@ impl RaftNode {
         Self::restart(config, Recovered::default(), random)
     }
 
-    /// Resumes from the replayed records. The state machine starts from the recovered snapshot, and commands committed
-    /// after that snapshot arrive as [`Output::Committed`].
+    /// Resumes from the replayed records. The state machine starts from the recovered snapshot, and receives each later
+    /// committed command as [`Output::Committed`].
     ///
     /// # Panics
     /// If the recovered membership or the config is invalid.
@@ -205,7 +206,7 @@ impl RaftNode {
         let mut hard = recovered.hard;
         let changes_members = |entry: &LogEntry| matches!(entry.payload, Payload::Members(_));
         if members.is_only_voter(config.id) && !recovered.log.iter().any(changes_members) {
-            // Entries that are durable on the only voter are committed. No election is needed to know that.
+            // On a sole voter, every durable entry is committed, so the commit index is known without an election.
             hard.commit = base.0 + recovered.log.len() as u64;
         }
 
@@ -299,8 +300,8 @@ impl RaftNode {
         self.members.voters.is_empty()
     }
 
-    /// Whether the member has every committed entry, as far as this leader knows. Always false for non-members and when
-    /// called on a follower.
+    /// Whether member `id` has every committed entry, as far as this leader knows. Always false if `id` is not a
+    /// member, or when called on a follower.
     pub fn is_caught_up(&self, id: ReplicaId) -> bool {
         let raft = &self.raw.raft;
         let progress = raft.prs().get(id.0).filter(|_| raft.state == StateRole::Leader);
@@ -319,7 +320,8 @@ impl RaftNode {
         self.status.role != Role::Leader || !self.members.is_alone(self.config.id)
     }
 
-    /// Returns the next output, in order. Callers poll until `None` after every other call.
+    /// Returns the next output, in order. After calling any other method, the caller must poll until this returns
+    /// `None`.
     pub fn poll(&mut self) -> Option<Output> {
         self.flush_proposals();
         self.outputs.pop_front()
@@ -351,9 +353,9 @@ impl RaftNode {
     }
 
     /// Called when a member's process has exited. If that member was the leader, the first remaining voter starts an
-    /// election as it would in a leadership transfer, so voters grant their votes even if they recently heard from a
-    /// leader. The other voters keep their normal timeouts: they do not compete, but one of them takes over if the
-    /// first cannot win.
+    /// election. As in a leadership transfer, the other voters grant their votes even if they recently heard from a
+    /// leader. They keep their normal timeouts, so they do not compete with the first voter, but one of them takes over
+    /// if it cannot win.
     pub fn on_peer_exited(&mut self, peer: ReplicaId) {
         self.flush_proposals();
         let first = self.members.voters.iter().find(|voter| **voter != peer);
@@ -376,8 +378,8 @@ impl RaftNode {
         Ok(())
     }
 
-    /// Proposes a membership change. A single change is applied directly, while several go through joint consensus.
-    /// `context` is returned in the resulting output, as for a command.
+    /// Proposes a membership change. A single change is applied directly, whereas multiple changes go through joint
+    /// consensus. `context` is returned in the resulting output, as for a command.
     pub fn change_members(
         &mut self,
         changes: &[MemberChange],
@@ -468,7 +470,7 @@ impl RaftNode {
     }
 
     /// Resets a member's progress to index 1, so that the member is sent a snapshot of the current state. Every log
-    /// begins with a snapshot at index 1, so no leader has an entry there that it could send instead.
+    /// begins with a snapshot at index 1, so a leader never has an entry at that index to send instead.
     fn on_log_lost(&mut self, member: ReplicaId) {
         let raft = &mut self.raw.raft;
         if raft.state != StateRole::Leader {
@@ -484,8 +486,8 @@ impl RaftNode {
         self.pump();
     }
 
-    /// Called when a message could not be sent. The peer is probed for the end of its log before it is sent more
-    /// entries.
+    /// Called when a message could not be sent. Before sending more entries, the leader probes the peer to find where
+    /// the peer's log ends.
     pub fn on_unreachable(&mut self, peer: ReplicaId) {
         self.flush_proposals();
         self.raw.report_unreachable(peer.0);
@@ -512,7 +514,7 @@ impl RaftNode {
     /// Provides the serialized state as of [`Self::applied`], in response to [`Output::SnapshotWanted`].
     ///
     /// # Panics
-    /// If there are unpolled outputs, because the state would be stale.
+    /// If there are unpolled outputs. The state would be stale in that case.
     pub fn offer_snapshot(&mut self, image: Bytes) {
         assert!(self.outputs.is_empty() && !self.has_proposed);
         if let Some(snapshot) = self.snapshot_of(image) {
@@ -532,7 +534,7 @@ impl RaftNode {
     /// last record is durable, the records before the first are no longer needed.
     ///
     /// # Panics
-    /// If there are unpolled outputs, because the state would be stale.
+    /// If there are unpolled outputs. The state would be stale in that case.
     pub fn checkpoint(&mut self, image: Bytes) -> Option<(RecordNumber, RecordNumber)> {
         assert!(self.outputs.is_empty() && !self.has_proposed);
         if self.is_installing() {
@@ -594,15 +596,15 @@ impl RaftNode {
     }
 
     fn tick_leader(&mut self) {
-        // The crate proposes leaving joint consensus when it applies the membership change. If the leader changed
-        // before that, the new leader has to propose it here.
+        // When the crate applies a membership change, it proposes leaving joint consensus. If the leader changed before
+        // that point, the new leader has to make the proposal here.
         if self.members.is_joint() && !self.raw.raft.has_pending_conf() {
             let leave = convert::changes_to_crate(&[]);
             _ = self.raw.propose_conf_change(convert::changes_to_context(&[]), leave);
         }
 
-        // The crate sends a member nothing while a snapshot to that member is in flight. A lost snapshot must therefore
-        // be reported as failed.
+        // While a snapshot is in flight to a member, the crate sends nothing else to that member. A lost snapshot must
+        // therefore be reported as failed.
         let receiving: Vec<u64> = (self.raw.raft.prs().iter())
             .filter(|(_, progress)| progress.state == ProgressState::Snapshot)
             .map(|(id, _)| *id)
@@ -617,8 +619,8 @@ impl RaftNode {
             }
         }
 
-        // Send the snapshot explicitly. The crate normally sends it on a heartbeat reply, but a member that has lost
-        // its log does not reply to heartbeats.
+        // Send the snapshot explicitly. The crate normally sends it after receiving a heartbeat reply, but a member
+        // that has lost its log does not reply to heartbeats.
         let is_empty = |(_, progress): &(&u64, &raft::Progress)| progress.next_idx == 1;
         let empty: Vec<u64> =
             self.raw.raft.prs().iter().filter(is_empty).map(|(id, _)| *id).collect();

@@ -39,7 +39,7 @@ pub enum Output {
         context: Option<u64>,
         command: Bytes,
     },
-    /// Replace the state with this snapshot. Commands committed after it follow.
+    /// Replace the state with this snapshot. The commands that were committed after the snapshot are output next.
     InstallSnapshot(Snapshot),
     /// The group's membership has changed.
     Members {

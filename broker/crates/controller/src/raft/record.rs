@@ -18,7 +18,7 @@ use super::members::ReplicaId;
 /// Format version of new records.
 pub const RECORD_FORMAT: u8 = 1;
 
-/// Raft's hard state. A member that lost it could vote twice in one term.
+/// Raft's hard state. Without it, a restarted member could vote twice in one term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
     pub term: u64,
@@ -39,13 +39,13 @@ impl Record {
         codec::encode(RECORD_FORMAT, &(), self)
     }
 
-    /// The size of the record for a command of the given size in bytes.
+    /// The size of the record that holds a command of `command` bytes.
     pub const fn command_bytes(command: usize) -> usize {
         // Checksum and tag, commit, index, term, kind, length.
         8 + 8 + 8 + 8 + 1 + 4 + command
     }
 
-    /// Decodes a record. Returns an error for anything that `encode` cannot have written.
+    /// Decodes a record. Returns an error for anything that `encode` could not have written.
     pub fn decode(body: &[u8]) -> Result<Self, DecodeError> {
         codec::decode(RECORD_FORMAT, body).map(|((), record)| record)
     }

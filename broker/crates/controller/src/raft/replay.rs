@@ -4,10 +4,10 @@
 //! records   S(1)  H  E2  E3  E4  E3'  E4'   S(3)  H  E4'
 //! log                [2, 3,  4]→[2,  3',4']→[4']        a checkpoint repeats the entries after its snapshot
 //! ```
-//! If an entry's term differs from that of the existing entry at its index, it replaces that entry and everything after
-//! it. An entry with the same term is a duplicate and leaves later entries alone, because a checkpoint interrupted by a
-//! crash must not truncate acknowledged entries. A snapshot keeps the entries after it if the log matches it, and
-//! replaces the whole log otherwise.
+//! If the log already has an entry at the same index but with a different term, the replayed entry replaces the
+//! existing entry and all later ones. An entry with the same term is a duplicate and leaves later entries alone,
+//! because a checkpoint interrupted by a crash must not truncate acknowledged entries. If the log matches a snapshot,
+//! the entries after the snapshot are kept. Otherwise the snapshot replaces the whole log.
 //!
 //! Old segments are deleted from the front, so the first records may be entries without their predecessors. A complete
 //! checkpoint always follows.
@@ -29,7 +29,7 @@ pub struct Recovered {
     pub log: VecDeque<LogEntry>,
 }
 
-/// An inconsistency that shows that this member cannot have written the records.
+/// An inconsistency in the records, which proves that this member did not write them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplayError {
     /// The record is malformed or was written by a newer version.
@@ -95,11 +95,11 @@ impl LogReplay {
         let last = recovered.log.back().map_or(base, |entry| (entry.index, entry.term));
         let hard = &mut recovered.hard;
         if hard.term < last.1 {
-            // The hard state is behind the log's term only if the first startup was interrupted after its first record,
-            // the snapshot. No other member can have asked for a vote by then, so no vote was lost.
+            // The hard state is behind the log's term only if the first startup wrote its first record (the snapshot)
+            // and was then interrupted. No other member can have asked for a vote by then, so no vote was lost.
             *hard = HardState { term: last.1, vote: None, commit: hard.commit };
         }
-        // Entries committed beyond the end of this log are on other members and will arrive again.
+        // Any committed entries beyond the end of this log are stored on other members and will arrive again.
         hard.commit = hard.commit.max(base.0).min(last.0);
         Ok(recovered)
     }

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use raft::eraftpb::{ConfState, Entry, HardState, Snapshot};
 use raft::{Error, GetEntriesContext, RaftState, Storage, StorageError};
 
-/// Entries kept from before a checkpoint, so that a follower slightly behind needs no snapshot.
+/// Number of entries to keep from before a checkpoint, so that a follower that lags slightly needs no snapshot.
 const TRAILING: u64 = 256;
 
 #[derive(Debug, Default)]
@@ -19,7 +19,7 @@ pub(super) struct Store {
     /// Index and term of the entry before the first one in memory.
     base: (u64, u64),
     entries: VecDeque<Entry>,
-    /// Snapshot for followers that need entries from before the first one.
+    /// Snapshot for followers that need entries older than those in memory.
     outgoing: Option<Snapshot>,
     is_snapshot_wanted: Cell<bool>,
 }
@@ -33,7 +33,7 @@ impl Store {
         self.base.0 + self.entries.len() as u64
     }
 
-    /// Appends the entries, replacing any existing ones at or after the first one's index.
+    /// Appends the entries. Any existing entries at or after the first new index are replaced.
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
         assert!(first.index > self.base.0 && first.index <= self.last() + 1);
@@ -56,8 +56,8 @@ impl Store {
         {
             self.base = (entry.index, entry.term);
         }
-        // Discard an offered snapshot that is older than the remaining entries, because a follower that installed it
-        // could not continue from them.
+        // If the offered snapshot is older than the remaining entries, discard it. A follower that installed it could
+        // not catch up from those entries.
         self.outgoing.take_if(|snapshot| snapshot.get_metadata().index < self.base.0);
     }
 

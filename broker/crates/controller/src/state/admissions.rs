@@ -41,9 +41,9 @@ impl State {
         admission.map(|admission| admission.version)
     }
 
-    /// Whether this broker's previous directories held a replica of the lane. If so, the broker's replica must not be
-    /// treated as new even though it has no files, because the previous replica may have promised any epoch and
-    /// acknowledged any entry.
+    /// Whether this broker's previous directories held a replica of the lane. If so, the broker's replica has no files
+    /// but must not be treated as new, because the previous replica may have promised any epoch and acknowledged any
+    /// entry.
     pub fn is_inherited(&self, id: BrokerId, lane: LaneId) -> bool {
         self.admission(id).is_some_and(|admission| admission.inherited.contains(&lane))
     }
@@ -102,7 +102,7 @@ impl State {
         self.admissions.retain(|admission| admission.broker != id);
     }
 
-    /// False if [`State::apply`] cannot have produced these admissions.
+    /// True if [`State::apply`] could have produced these admissions.
     pub(super) fn are_admissions_consistent(&self) -> bool {
         let is_possible = |admission: &Admission| {
             (1..=self.version).contains(&admission.version) && !self.is_removed(admission.broker)
@@ -122,7 +122,7 @@ mod tests {
 
     const NEW: Incarnation = Incarnation(7);
 
-    /// Three brokers with two directories each and six lanes, and a fourth broker without replicas.
+    /// Three brokers that have two directories each and share six lanes, plus a fourth broker without replicas.
     fn cluster() -> State {
         let mut state = State::default();
         for id in 1..=4 {

@@ -22,7 +22,8 @@ impl State {
         self.check_registration(record).map(|_| Command::BrokerRegister { record: record.clone() })
     }
 
-    /// Validates a registration. Returns the index of the known record, or the index to insert a new one at.
+    /// Validates a registration. Returns the index of the broker's existing record, or the index at which to insert a
+    /// new record.
     fn check_registration(&self, record: &BrokerRecord) -> Result<Result<usize, usize>, Outcome> {
         let is_too_old = record.cluster_version < self.settings.version;
         if !record.is_valid() || self.is_removed(record.id) || is_too_old {
@@ -103,7 +104,7 @@ impl State {
         }
     }
 
-    /// The first lane whose replicas would all be on draining brokers if this broker drained as well.
+    /// The first lane that would have all its replicas on draining brokers if this broker were drained too.
     fn lane_without_other_leader(&self, id: BrokerId) -> Option<LaneId> {
         let drains =
             |replica: &LaneReplica| replica.broker == id || self.is_draining(replica.broker);
@@ -136,7 +137,7 @@ impl State {
         Outcome::Applied
     }
 
-    /// Whether the cluster has reached [`CLUSTER_VERSION_MIN`]. A new cluster does so with `Boot`.
+    /// Whether the cluster has reached [`CLUSTER_VERSION_MIN`]. A new cluster reaches it when `Boot` is applied.
     pub fn has_minimum_version(&self) -> bool {
         self.settings.version >= CLUSTER_VERSION_MIN
     }

@@ -1,4 +1,5 @@
-//! The partition quota. A topic's partitions count against its creator, even those added by another principal.
+//! The partition quota. All of a topic's partitions count against the topic's creator, even if another principal added
+//! them.
 
 use corelog_protocol::access::{Principal, QuotaKind};
 use corelog_protocol::ids::{LaneId, TopicId};

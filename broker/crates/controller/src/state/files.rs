@@ -1,5 +1,5 @@
-//! State changes that concern replica files: moves between a broker's disks, erasure, and recovering brokers' files
-//! into a new cluster.
+//! State changes that concern replica files: moves between a broker's disks, erasure, and the recovery of a new cluster
+//! from brokers' files.
 
 use std::sync::Arc;
 
@@ -30,9 +30,9 @@ impl State {
 
     /// Returns the disk move that a report from the process `life` is allowed to finish.
     ///
-    /// A report from an earlier process may arrive late, after a restarted broker has written entries to the old files
-    /// that the new copy lacks. Such a report is always rejected, because a process registers its `life` before it
-    /// opens a moving replica.
+    /// A report from an earlier process may arrive late. By then the restarted broker may have appended entries to the
+    /// old files, and the new copy lacks those entries. Such a report is always rejected, because a process registers
+    /// its `life` before it opens a moving replica.
     fn reported_disk_move(&self, id: LaneId, number: u64, life: u64) -> Option<DiskMove> {
         let disk_move = self.lane(id)?.disk_move.filter(|disk_move| disk_move.number == number)?;
         // A standalone broker is not registered, and its commands are never late.
@@ -93,7 +93,8 @@ impl State {
         }
     }
 
-    /// Returns the state for a new cluster built from this cluster's files. Topics, users and ACL rules are kept.
+    /// Returns the state for a new cluster that is built from this cluster's files. Topics, users and ACL rules are
+    /// kept.
     ///
     /// `brokers` is sorted, and is empty for a standalone broker. `replicas` yields the single replica of each lane, in
     /// lane order.
@@ -127,16 +128,17 @@ impl State {
         state
     }
 
-    /// Records in recovered metadata which bucket its restore point came from. If a claim's `generation` is given, the
-    /// cluster owns that bucket.
+    /// Updates recovered metadata with the bucket that the restore point came from. If a claim's `generation` is given,
+    /// the cluster owns that bucket.
     pub fn set_restored_bucket(&mut self, url: &str, generation: Option<u64>, now: Wall) {
         if let Some(bucket) = &mut self.bucket {
             Arc::make_mut(bucket).on_restored(url, generation, now);
         }
     }
 
-    /// Marks the unassigned partition ids below `end` as deleted. Lanes may hold records for partitions that are newer
-    /// than the recovered metadata, and a new topic that reused such an id would serve those records.
+    /// Marks the unassigned partition ids below `end` as deleted. Lanes may hold records for partitions that the
+    /// recovered metadata does not know about yet. If a new topic reused such a partition id, it would serve those
+    /// records.
     pub fn give_up_partitions_below(&mut self, end: PartitionId) {
         let first = PartitionId(self.next_partition.max(1));
         if end > first {

@@ -132,7 +132,7 @@ impl State {
         writer.finish()
     }
 
-    /// Decodes a serialized state. Returns an error for any state that [`State::apply`] cannot have produced.
+    /// Decodes a serialized state. Returns an error for any state that [`State::apply`] could not have produced.
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
         let parts = tag.wrapping_sub(IMAGE_TAG);
@@ -243,8 +243,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether the deleted ranges contain only assigned ids, are sorted, and are not adjacent. Adjacent ranges would
-    /// have been merged.
+    /// Whether the deleted ranges are sorted, contain only assigned ids, and have space between them. Adjacent ranges
+    /// would have been merged.
     fn are_deleted_ranges_valid(&self) -> bool {
         let was_given_out = |range: &PartitionRange| {
             let end = range.end().is_some_and(|end| end <= self.next_partition);
@@ -257,7 +257,7 @@ impl State {
                 .all(|pair| pair[0].end().is_some_and(|end| end < pair[1].first.0))
     }
 
-    /// Whether no partition belongs to two topics, or to both a topic and a deleted range.
+    /// True if no partition belongs to two topics, or to both a topic and a deleted range.
     fn are_ranges_disjoint(&self) -> bool {
         let living = self.topics.values().flat_map(|topic| &topic.ranges);
         let mut ranges: Vec<_> = living.chain(&self.deleted).collect();

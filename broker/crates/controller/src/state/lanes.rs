@@ -94,7 +94,7 @@ impl State {
                     return;
                 }
                 lane.target_replicas = None;
-                // The target of a transfer stays the desired leader for one epoch. If no leader could be appointed in
+                // The target of a transfer remains the desired leader for one epoch. If no leader could be appointed in
                 // that epoch, the transfer is over.
                 if lane.leader.take().is_none() {
                     lane.transfer = None;
@@ -155,8 +155,8 @@ impl State {
         Ok(())
     }
 
-    /// Makes a broker the preferred leader. This takes effect immediately if it is already the leader, and otherwise
-    /// only after a successful leadership transfer.
+    /// Makes a broker the preferred leader. If the broker is already the leader, this takes effect immediately.
+    /// Otherwise it takes effect only after a successful leadership transfer.
     pub(super) fn prefer_leader(&mut self, id: LaneId, epoch: Epoch, to: BrokerId) -> Outcome {
         if let Err(failed) = self.check_transfer(id, to) {
             return Outcome::PreconditionFailed(failed);
@@ -231,7 +231,8 @@ impl State {
         Ok(())
     }
 
-    /// Starts a reassignment, which is modeled as a transfer from the leader to itself with a different replica set.
+    /// Starts a reassignment, which is modeled as a transfer in which the leader stays the same and the replica set
+    /// changes.
     pub(super) fn reassign_replicas(
         &mut self,
         id: LaneId,
@@ -257,7 +258,7 @@ impl State {
         }
     }
 
-    /// Appoints the leader of an epoch. Rule 6: an election is valid only for the epoch in which its replicas replied,
+    /// Appoints the leader of an epoch. Rule 6: an election is valid only for the epoch in which the replicas replied,
     /// and only while that epoch has no leader.
     pub(super) fn appoint_leader(
         &mut self,
@@ -297,7 +298,7 @@ impl State {
         self.lane(id).filter(is_due).map(|_| Command::LaneReassigned { lane: id, epoch })
     }
 
-    /// Removes the previous replica set from voting (rule 7).
+    /// Stops counting the previous replica set toward quorums (rule 7).
     pub(super) fn finish_reassignment(&mut self, id: LaneId, epoch: Epoch) -> Outcome {
         match self.replicated(id) {
             Some(lane)

@@ -1,10 +1,10 @@
-//! Decides when the brokers' `tls.principal` setting takes effect, and which ACL rules can match under it.
+//! Decides when the brokers' `tls.principal` setting takes effect, and which ACL rules can match under that setting.
 //!
 //! The controller stores the setting as soon as all brokers with `tls.client_ca` agree on it, unless that would make a
 //! Deny rule ineffective. In a rolling restart, all certificates therefore switch to their new principals together,
 //! when the last broker restarts.
 //!
-//! `own` is always this broker's setting, or `None` if it has no `tls.client_ca`.
+//! `own` is always this broker's setting, or `None` if this broker has no `tls.client_ca`.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,8 @@ use crate::{BrokerRecord, Command};
 pub enum NamingRefusal {
     /// The broker with this id has a different setting.
     Disagreement(BrokerId),
-    /// A Deny rule applies to this principal, and its certificates might be mapped to a different principal.
+    /// A Deny rule applies to this principal, and the setting might map the principal's certificates to a different
+    /// principal.
     VoidsDeny(Principal),
 }
 
@@ -58,7 +59,7 @@ impl State {
         is_due.then(|| Command::SetCertificateNaming { naming: naming.clone() })
     }
 
-    /// Checks that all registered brokers with `tls.client_ca` have this setting.
+    /// Checks that all registered brokers with `tls.client_ca` are configured with this naming.
     ///
     /// # Errors
     /// Returns the first broker with a different setting.
@@ -96,7 +97,7 @@ impl State {
         voided.map_or(Ok(()), |principal| Err(NamingRefusal::VoidsDeny(principal)))
     }
 
-    /// Stores the naming. The check for Deny rules is repeated, because such a rule may have been committed since the
+    /// Stores the naming. The Deny rules are checked again, because a new one may have been committed since the
     /// proposal.
     pub(super) fn set_naming(&mut self, naming: &CertificateNaming) -> Outcome {
         if !self.access.is_initialized() || self.check_naming(naming).is_err() {

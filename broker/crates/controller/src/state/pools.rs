@@ -1,4 +1,4 @@
-//! Tracks each lane's purpose, that is, which pool it serves. `crate::pools` decides when that changes.
+//! Tracks each lane's purpose, that is, which pool it serves. `crate::pools` decides when a lane's purpose changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,7 +11,8 @@ use super::{Outcome, State};
 use crate::{LaneRecord, Topic};
 
 impl State {
-    /// The lanes that accept new partitions for the given pool's topics or, if `pool` is `None`, for all other topics.
+    /// The lanes that accept new partitions for the given pool's topics. If `pool` is `None`, returns the lanes for
+    /// topics outside all pools.
     pub fn lanes_for(&self, pool: Option<PoolName>) -> impl Iterator<Item = &LaneRecord> {
         let purpose = LanePurpose::of_topic(pool);
         self.lanes.iter().filter(move |lane| lane.class.purpose == purpose)

@@ -1,8 +1,8 @@
 //! Keeps one account from using up the cluster's topics, partitions or configs.
 //!
-//! A topic, or a group's configs, are charged to the first account that creates or enlarges them, called the holder.
-//! Changes made by admins and brokers carry no account. They are not limited by any share, and the last 64th of each
-//! limit is reserved for them.
+//! Each topic, and each group's set of configs, is charged to its holder, which is the first account that creates or
+//! enlarges it. Changes made by admins and brokers carry no account. No share limits these changes, and the last 1/64
+//! of each limit is reserved for them.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +37,8 @@ impl Resource {
         }
     }
 
-    /// The most that one account may hold. The outcome of commands depends on this limit, so changing it needs a new
-    /// cluster version.
+    /// The most that one account may hold. The outcome of commands depends on this limit, so changing the limit
+    /// requires a new cluster version.
     pub fn ceiling(self, held_by_others: usize) -> usize {
         let limit = match self {
             Self::Topics => TOPICS_MAX,
@@ -86,12 +86,12 @@ struct Amounts {
 }
 
 impl State {
-    /// Applies a command, unless it would push the holder of its topic or group over a share.
+    /// Applies a command, unless the holder of the command's topic or group would then exceed a share.
     pub(super) fn apply_charged(&mut self, sender: &Account, command: &Command) -> Outcome {
         let mut next = self.clone();
         let outcome = next.apply(command);
-        // Applying the inner command has incremented the version. Undo that, because the `Charged` command that wraps
-        // it increments the version too, and the two count as one.
+        // Applying the inner command has incremented the version. Undo that, because the enclosing `Charged` command
+        // increments the version too, and the two commands count as one.
         next.version = self.version;
         let item = match (command, outcome) {
             (_, Outcome::Done(topic)) => Item::Topic(topic),
@@ -109,8 +109,9 @@ impl State {
             next.add_holder(item.clone(), sender);
         }
 
-        // Reject the command only if it increases what the holder uses. A holder can be over its ceiling through no
-        // fault of its own, because the ceiling drops as other accounts grow, and it must still be able to shrink.
+        // Reject the command only if it increases what the holder uses. A holder's ceiling drops as other accounts
+        // grow, so the holder can be over it through no fault of its own. Such a holder must still be able to reduce
+        // its usage.
         if let Some(held) = next.holders.items.get(&item)
             && next
                 .shares_of(&held.account)
@@ -219,7 +220,7 @@ impl State {
         Some(amounts)
     }
 
-    /// Assigns an item that has no holder to this account, if the item exists.
+    /// If the item exists and has no holder, makes this account its holder.
     fn add_holder(&mut self, item: Item, account: &Account) {
         let Some(amounts) = self.amounts_of(&item) else { return };
         let sum = self.holders.accounts.get(account).copied();

@@ -1,8 +1,9 @@
 //! Computes the target assignment of a group. The goals, in priority order:
 //!
-//! 1. Balance: no member has two partitions more than another member that could take one of them.
+//! 1. Balance: if a member could take a partition from another member, it has at most one partition fewer than that
+//!    member.
 //! 2. Stickiness: a partition stays with its owner.
-//! 3. Racks: a partition that moves goes to a member in the rack of one of its replicas.
+//! 3. Racks: a partition that moves goes to a member whose rack holds a replica of that partition.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +16,8 @@ pub struct Candidate<'a> {
     pub topics: &'a BTreeSet<TopicId>,
     pub rack: &'a str,
     pub assigned: Vec<PartitionId>,
-    /// Whether the member may get new partitions. False for a member that may be dead, which only keeps the partitions
-    /// that it has.
+    /// Whether the member may gain partitions. False if the member may be dead. Such a member keeps its current
+    /// partitions but gains none.
     pub may_gain: bool,
 }
 
@@ -51,7 +52,7 @@ struct Plan<'a, F> {
 }
 
 /// Returns each member's partitions in ascending order. `is_in_rack` reports whether a partition has a replica in a
-/// rack.
+/// given rack.
 pub fn assign(
     members: &[Candidate<'_>],
     partitions: &BTreeMap<PartitionId, TopicId>,
@@ -76,7 +77,7 @@ pub fn assign(
 }
 
 impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
-    /// Repeatedly lets the member with the fewest partitions pick an unassigned one, until none are left.
+    /// Repeatedly assigns a free partition to the member with the fewest partitions, until no free partitions are left.
     fn place(&mut self, free: usize) {
         let mut choosing = self.takers.clone();
         while let Some((load, taker)) = choosing.pop_first() {
@@ -111,8 +112,8 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
         }
     }
 
-    /// Chooses which of the donor's partitions to move to the taker. Prefers a partition with a replica in the taker's
-    /// rack, and then a topic of which the taker has few partitions.
+    /// Chooses which of the donor's partitions to move to the taker. The first preference is a partition with a replica
+    /// in the taker's rack. The second is a topic in which the taker has few partitions.
     fn choose(&self, donor: usize, taker: usize) -> Option<Choice> {
         let Candidate { topics, rack, .. } = self.members[taker];
         let searched_max = if rack.is_empty() { 0 } else { SEARCHED_MAX };
@@ -150,17 +151,17 @@ impl<F: Fn(PartitionId, &str) -> bool> Plan<'_, F> {
 /// Finds the topics that a donor has and a taker wants.
 #[derive(Default)]
 struct Searches {
-    /// Where the next search starts, for each donor and each set of wanted topics (identified by its address). The
-    /// donor has no wanted topic with a lower id. Without this, every move would rescan the topics that earlier moves
-    /// had skipped.
+    /// Where the next search starts, for each donor and each set of wanted topics. A set is identified by its address.
+    /// None of the donor's topics below the stored id is wanted. Without this cache, every move would rescan the topics
+    /// that earlier moves had skipped.
     starts: BTreeMap<usize, BTreeMap<*const BTreeSet<TopicId>, TopicId>>,
     /// The number of topics that searches have visited without finding a match.
     jumps: usize,
 }
 
 impl Searches {
-    /// Returns the first wanted topic in the donor's list, plus a few that follow closely. Skips over runs of topics
-    /// that only one side has.
+    /// Returns the first wanted topic in the donor's list, plus a few wanted topics that come shortly after it. Skips
+    /// over runs of topics that only one side has.
     fn common(&mut self, donor: usize, pool: &Pool, wanted: &BTreeSet<TopicId>) -> Vec<TopicId> {
         let starts = self.starts.entry(donor).or_default();
         let key = std::ptr::from_ref(wanted);

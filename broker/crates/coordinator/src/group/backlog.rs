@@ -9,7 +9,7 @@ use corelog_base::account::Account;
 
 use super::Journal;
 
-/// A journal counts as long at this many records, which make up one batch.
+/// A journal counts as long once it holds this many records, which is one full batch.
 const LONG_RECORDS: usize = 1_024;
 /// Records that each account may add to a long journal.
 const RECORDS_PER_ACCOUNT: usize = 256;

@@ -1,7 +1,7 @@
 //! [`WorkBudget`] is the groups' portion of a shard's metered work (I25).
 //!
-//! A client chooses its pattern and the size of its subscription, but must not control how long a step takes. A group
-//! that finds the budget spent continues in a later turn of the shard, and its members keep their partitions meanwhile.
+//! A client chooses its pattern and the size of its subscription, but must not control how long a step takes. If the
+//! budget is spent, a group continues its work in a later turn, and its members keep their partitions meanwhile.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -40,8 +40,8 @@ impl WorkBudget {
     /// exceeds the budget by at most one piece.
     #[inline]
     pub fn is_spent(&self) -> bool {
-        // Normally the slice is long, so that most joins finish within one. While groups are waiting, however, every
-        // slice is used in full, and long slices would delay all records on the shard.
+        // Normally the slice is long, so that most joins finish within a single slice. While groups are waiting,
+        // however, every slice is used in full, and long slices would delay all records on the shard.
         let units_max = if self.has_backlog() { SLICE_WORK } else { GROUP_SLICE_WORK };
         self.spent_units() >= units_max
     }

@@ -8,7 +8,8 @@
 //! | a new epoch | when the member gains partitions | also when it has released all revoked ones |
 //! | rack, rebalance timeout, assignor | fixed at the join | may change with any heartbeat |
 //!
-//! The epoch bump on release fences commits that the member sent earlier. Kafka does not otherwise check ownership.
+//! Raising the epoch after a release fences any commits that the member sent earlier. Kafka does not otherwise check
+//! ownership.
 
 use std::sync::Arc;
 
@@ -49,7 +50,7 @@ impl GroupHandler<'_> {
     ) -> Result<ConsumerReply, GroupError> {
         match request {
             ConsumerRequest::Share(request) => self.on_share_request(request),
-            // This is the only error that Kafka clients recognize for a group of another type.
+            // When a group has a different type, this is the only error that Kafka clients recognize.
             _ if self.group.is_share_group() => {
                 Err(GroupError { code: ErrorCode::UnknownGroup, ..IS_SHARE_GROUP })
             }
@@ -71,7 +72,7 @@ impl GroupHandler<'_> {
     ) -> Result<ConsumerHeartbeatReply, GroupError> {
         let is_join = request.epoch == GroupHeartbeat::JOIN;
         // A group without offsets disappears when its last member's session expires. If that member sends another
-        // heartbeat, it has to rejoin, and Kafka clients do so only after an unknown-member error.
+        // heartbeat, it has to rejoin, and Kafka clients rejoin only after an unknown-member error.
         if self.group.is_void() && !is_join {
             return Err(UNKNOWN_MEMBER);
         }
@@ -102,7 +103,8 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// An instance id passes to a new member only after the previous member has left to restart or has expired.
+    /// A new member may take over an instance id only after the previous member has expired or has left in order to
+    /// restart.
     fn check_instance(&self, request: &ConsumerHeartbeat) -> Result<(), GroupError> {
         let Some(instance) = &request.instance else { return Ok(()) };
         let members = &self.group.members;
@@ -142,8 +144,8 @@ impl GroupHandler<'_> {
             assigner: self.group.header.assigner,
             ..GroupHeartbeat::default()
         };
-        // The id may belong to a static member that has left to restart. Its partitions may be handed over only to the
-        // same instance.
+        // The id may belong to a static member that has left in order to restart. Its partitions may be handed over
+        // only to the same instance.
         if let Some((id, away)) = self.group.members.get_key_value(&*request.member)
             && away.registration.instance != join.instance
         {
@@ -165,8 +167,8 @@ impl GroupHandler<'_> {
     ) -> Result<ConsumerHeartbeatReply, GroupError> {
         let metadata = self.cx.metadata;
         let owned: Vec<_> = self.member(id).owned.keys().copied().collect();
-        // The member owns partitions that this broker's metadata does not include yet. Those partitions could not be
-        // resolved in the member's heartbeat, so it would look as if the member had released them.
+        // The member owns partitions that this broker's metadata does not include yet. This broker could not resolve
+        // those partitions in the member's heartbeat, and would wrongly conclude that the member had released them.
         if owned.last().is_some_and(|last| *last >= metadata.next_partition()) {
             return Err(METADATA_BEHIND);
         }
@@ -179,8 +181,8 @@ impl GroupHandler<'_> {
         // A client sends each change only once, so apply it even if the epoch is stale.
         self.update_consumer(id, registration, request)?;
         if !is_current {
-            // The member missed a response. A member that rejoins has already given up all its partitions and may not
-            // report them again, so release them now.
+            // The member missed a response. A member that rejoins has already given up all its partitions and might not
+            // report its partitions again, so release them now.
             if request.epoch == GroupHeartbeat::JOIN {
                 self.release(id, &[]);
             }
@@ -239,7 +241,8 @@ impl GroupHandler<'_> {
             return Ok(());
         }
 
-        // Only a change needs memory. A member that repeats its settings keeps its session during a shortage.
+        // Memory is needed only if a setting changes. A member that resends the same settings keeps its session even
+        // while memory is short.
         if !self.cx.may_grow {
             return Err(NO_MEMORY);
         }
@@ -266,7 +269,8 @@ impl GroupHandler<'_> {
 }
 
 impl Group {
-    /// Whether the group uses server-side assignment. Kafka treats a group that has only ever had offsets as classic.
+    /// Whether the group uses server-side assignment. If a group has never had anything but offsets, Kafka treats it as
+    /// classic.
     pub fn is_consumer_group(&self) -> bool {
         self.header.epoch != 0 && !self.classic.is_in_use()
     }
@@ -301,7 +305,7 @@ impl Group {
         Ok(self.describe_members(cx))
     }
 
-    /// The size at which a description truncates a member's topic list.
+    /// The size to which each member's topic list is truncated in a description.
     pub fn described_bytes_per_member(&self) -> usize {
         DESCRIBED_BYTES_MAX / self.members.len().max(1)
     }

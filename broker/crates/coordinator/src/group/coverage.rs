@@ -1,8 +1,8 @@
 //! Finds partitions that members have subscribed to but that no member owns.
 //!
 //! Every rebalance leaves some partitions unowned briefly. They stay unowned if the shard is out of memory, if a client
-//! cannot take more, or if a classic group's leader has omitted them. After a session timeout, the health checks report
-//! them as a problem.
+//! cannot accept more partitions, or if a classic group's leader has omitted them. If they stay unowned for a full
+//! session timeout, the health checks report a problem.
 
 use std::ops::Range;
 
@@ -14,7 +14,7 @@ use super::budget::ITEM_UNITS;
 use super::state::Group;
 use super::{Context, topics};
 
-/// Counting decodes the data of every member of a classic group, so metadata changes trigger at most one count per
+/// A count has to decode every member's data in a classic group, so metadata changes trigger at most one count per
 /// interval.
 const RECOUNT_INTERVAL: Nanos = Nanos::from_secs(10);
 /// The default of `metadata.max.age.ms`. A classic group's leader may take this long to notice new partitions.
@@ -70,7 +70,7 @@ struct ClassicCount {
     counted_at: Monotonic,
     unowned: usize,
     /// Whether all partitions had owners at some point in this generation. If so, any unowned partitions were created
-    /// since, and the group's leader needs time to notice them.
+    /// after that point, and the group's leader needs time to notice them.
     was_complete: bool,
 }
 
@@ -100,7 +100,7 @@ impl Group {
         if self.members.is_empty() {
             return self.classic_count().map_or(0, |count| count.unowned);
         }
-        // This undercounts while a member still owns partitions of a topic that no member subscribes to any more.
+        // This count is too low while a member still owns partitions of a topic that has no subscribers left.
         let owned = self.members.values().map(|member| member.owned.len()).sum();
         self.subscribed.count().saturating_sub(owned)
     }

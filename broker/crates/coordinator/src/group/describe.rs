@@ -38,7 +38,8 @@ impl GroupHandler<'_> {
 impl Group {
     pub fn state(&self, cx: &Context<'_>) -> GroupState {
         // Unowned partitions do not affect the reported state of a classic group. A classic member may subscribe to any
-        // topic name, so it could otherwise tell from the state whether a topic that it may not see exists (I20).
+        // topic name, including names that it has no permission to see. It could otherwise use the state to find out
+        // whether such a topic exists (I20).
         if self.classic.has_members() {
             return self.classic.state(cx);
         }
@@ -138,8 +139,8 @@ impl Group {
         cx: &Context<'_>,
         first: PartitionId,
     ) -> Result<GroupOffsetsReply, GroupError> {
-        // Do not filter out partitions that the metadata does not know, because the check for newer partitions below
-        // has to find them.
+        // Keep partitions that are missing from the metadata, because the code below has to find them when it checks
+        // for newer partitions.
         let is_hidden =
             |id: PartitionId| !cx.may_see_partition(id) && cx.metadata.topic_of(id).is_some();
         let is_shown =

@@ -21,7 +21,8 @@ use super::staging::HAS_STAGED_OFFSETS;
 use super::state::{Group, Rebalance};
 use super::{Context, GroupError, Journal, topics};
 
-/// The target assignments may grow by this many partitions even while the group is otherwise not allowed to grow.
+/// The target assignments may always grow by this many partitions, even while the group is otherwise not allowed to
+/// grow.
 const SMALL_GROWTH_PARTITIONS: usize = 256;
 
 pub const UNKNOWN_GROUP: GroupError =
@@ -41,8 +42,8 @@ pub struct GroupHandler<'a> {
 }
 
 impl GroupHandler<'_> {
-    /// Applies a record and queues it for the log. Any prefix of the records may survive a crash, so each record must
-    /// leave a safe state.
+    /// Applies a record and queues it for the log. A crash may preserve any prefix of the records, so the state must be
+    /// safe after each record.
     pub fn write(&mut self, record: Record) {
         self.group.apply(&record);
         self.journal.push(&self.group.name, record);
@@ -162,8 +163,8 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Attributes a failure to the record in progress or, failing that, to the committed offsets of all the member's
-    /// partitions.
+    /// Attributes a failure to the record in progress. If there is none, attributes it to the committed offsets of all
+    /// the member's partitions.
     fn count_failure(&mut self, id: &str, removal: Removal, in_progress: Option<&CommittedOffset>) {
         let Group { members, offsets, setbacks, .. } = &mut *self.group;
         let Some(member) = members.get(id) else { return };
@@ -188,7 +189,7 @@ impl GroupHandler<'_> {
         self.write_header(self.group.header.epoch);
     }
 
-    /// Writes the header with this epoch. A group's first header also stores when the group began. Records appended
+    /// Writes the header with this epoch. A group's first header also stores the group's start time. Records appended
     /// after that time count as new to the group.
     pub fn write_header(&mut self, epoch: i32) {
         // A clock that is behind must not make the group look idle.
@@ -205,7 +206,7 @@ impl GroupHandler<'_> {
     }
 
     /// Recomputes the target assignments if they are out of date, and ends the rebalance once all members have reached
-    /// them. If the computation has to pause, a later call tries again.
+    /// their targets. If the computation has to pause, a later call tries again.
     pub fn rebalance(&mut self) {
         let now = self.cx.now.monotonic;
         // A group that is queued for a time slice must not jump the queue by sending requests.
@@ -232,7 +233,8 @@ impl GroupHandler<'_> {
         let Group { selections, members, rebalance, .. } = &mut *self.group;
         if *rebalance == Rebalance::Due || !selections.is_current(self.cx.metadata) {
             let has_changed = selections.update(self.cx, members, room_bytes);
-            // A topic that was skipped for lack of memory has no owner, so the group must not count as stable.
+            // If a topic was skipped for lack of memory, its partitions have no owner, so the group must not count as
+            // stable.
             if matches!(has_changed, Ok(true) | Err(Pause::NoMemory)) {
                 *rebalance = Rebalance::Due;
             }
@@ -251,8 +253,8 @@ impl GroupHandler<'_> {
         Ok(())
     }
 
-    /// During a rebalance, schedules new targets if a member's heartbeat has become overdue, so that unassigned
-    /// partitions go to other members instead of waiting for the late member.
+    /// During a rebalance, schedules a recomputation of the targets if a member's heartbeat has become overdue, so that
+    /// unassigned partitions go to other members instead of waiting for the late member.
     fn note_late_members(&mut self) {
         if self.group.rebalance == Rebalance::Done {
             return;
@@ -276,7 +278,7 @@ impl GroupHandler<'_> {
         let metadata = self.cx.metadata;
         let Group { members, selections, subscribed, target_bytes, .. } = &mut *self.group;
 
-        // Check the memory again, because the targets may be computed long after the check made when a member joined.
+        // Memory was checked when a member joined, but the targets may be computed much later, so check it again.
         let present: usize =
             members.values().map(|member| member.target.len().max(member.owned.len())).sum();
         // Reassigning the partitions of a member that has left does not count as growth.
@@ -337,14 +339,14 @@ impl GroupHandler<'_> {
         }
         self.admit_commit(&commit)?;
         commit.offsets.retain(|offset| !self.cx.metadata.is_deleted(offset.partition));
-        // If memory is short, drop only the offsets that need additional memory, and still commit the member's other
-        // offsets.
+        // If memory is short, drop only the offsets that would need additional memory, and still commit the member's
+        // other offsets.
         commit.offsets.retain(|offset| memory.is_ok() || self.fits(offset));
         commit.offsets.into_iter().for_each(|offset| self.advance_offset(offset));
         memory
     }
 
-    /// Checks that the sender of a native commit owns its partitions.
+    /// Checks that the sender of a native commit owns the partitions that it commits.
     pub fn admit_commit(&mut self, commit: &GroupCommit) -> Result<(), GroupError> {
         self.check_sender(&commit.member)?;
         if commit.member.is_empty() {

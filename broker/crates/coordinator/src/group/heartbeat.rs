@@ -1,11 +1,11 @@
 //! The member lifecycle. Each member converges on its target assignment independently, one heartbeat at a time:
 //!
 //! 1. Partitions outside its target are marked as revoking, and the response omits them.
-//! 2. A later heartbeat no longer reports them, which releases them.
+//! 2. The member releases them by omitting them from a later heartbeat.
 //! 3. The member gains the unowned partitions in its target, together with a new epoch.
 //!
-//! A member's report of its partitions counts only in its current epoch, so a delayed heartbeat cannot release a
-//! partition that the member has gained since.
+//! A heartbeat's list of partitions counts only if the heartbeat carries the member's current epoch, so a delayed
+//! heartbeat cannot release a partition that the member has gained since.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,8 +33,8 @@ use super::{GroupError, subscriptions, topics};
 const REBALANCE_SPEEDUP: u64 = 4;
 /// How long a heartbeat may be overdue before unassigned partitions go to other members.
 const LATE_AFTER: Nanos = Nanos::from_millis(500);
-/// The most partitions that a member can gain in one heartbeat. Each needs a record, and the response waits for those
-/// records to commit.
+/// The most partitions that a member can gain in one heartbeat. Each partition needs a record, and the response waits
+/// for those records to commit.
 const GAINED_PARTITIONS_MAX: usize = 16_384;
 
 pub const FENCED_EPOCH: GroupError =
@@ -99,14 +99,14 @@ impl GroupHandler<'_> {
             self.group.rebalance = Rebalance::Due;
         }
 
-        // A heartbeat that does not report its partitions releases nothing.
+        // A heartbeat that omits the list of partitions releases nothing.
         let reported =
             request.owned.unwrap_or_else(|| self.member(&id).owned.keys().copied().collect());
         self.reconcile(&id, &reported);
         Ok(self.reply(&id, Some(&reported)))
     }
 
-    /// Rejects a request that uses the id of another principal's member. A member that joined before the cluster had a
+    /// Rejects a request if its member id belongs to another principal. A member that joined before the cluster had a
     /// key has no principal yet.
     pub fn check_sender(&self, id: &str) -> Result<(), GroupError> {
         let Some(member) = self.group.members.get(id) else { return Ok(()) };
@@ -146,8 +146,8 @@ impl GroupHandler<'_> {
         Ok(self.reply(&id, None))
     }
 
-    /// Registers a new member. If an existing member has the same instance id, the new one replaces it and inherits its
-    /// partitions.
+    /// Registers a new member. If an existing member has the same instance id, the new member replaces that member and
+    /// inherits its partitions.
     pub fn add_member(
         &mut self,
         request: GroupHeartbeat,
@@ -191,8 +191,8 @@ impl GroupHandler<'_> {
         match members.find(|(_, member)| member.registration.instance == instance) {
             Some((id, old)) => {
                 self.check_sender(id)?;
-                // A member that was replaced rejoins as soon as it notices, but must not take the instance id back from
-                // the member that replaced it.
+                // A replaced member rejoins as soon as it notices the replacement, but it must not take the instance id
+                // back from its successor.
                 let may_replace =
                     request.previous_member.is_empty() || request.previous_member == **id;
                 if !may_replace {
@@ -235,7 +235,7 @@ impl GroupHandler<'_> {
         self.write_member(&id, registration);
         self.member(&id).assignment_bytes_max = request.assignment_bytes_max;
 
-        // The instance may have come back with a client that takes fewer partitions.
+        // The instance may have restarted with a client that can hold fewer partitions.
         inherited.truncate(self.partitions_max(&id, &inherited));
         self.set_ownership(&id, inherited, Some(Ownership::Assigned));
         Ok(id)
@@ -282,7 +282,7 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Moves a member toward its target. `reported` lists the partitions that it has not released.
+    /// Moves a member toward its target. `reported` lists the partitions that the member has not released.
     pub fn reconcile(&mut self, id: &Arc<str>, reported: &[PartitionId]) {
         self.renew_session(id);
         self.rebalance();
@@ -300,8 +300,8 @@ impl GroupHandler<'_> {
             assigned.filter(|partition| member.target.binary_search(partition).is_err()).collect();
         self.set_ownership(id, surplus, Some(Ownership::Revoking));
         self.release(id, reported);
-        // A member gains partitions only after it has released all revoked ones. Gaining gives it a new epoch, and a
-        // heartbeat that reports the release under the old epoch would then be ignored.
+        // A member gains partitions only after it has released all revoked ones. Gaining partitions raises the member's
+        // epoch, so a heartbeat that reported the release under the old epoch would be ignored.
         if self.member(id).revoke_deadline.is_none() && self.cx.may_grow {
             self.assign_free_partitions(id);
         }
@@ -316,7 +316,8 @@ impl GroupHandler<'_> {
         let (kept, released): (Vec<_>, Vec<_>) = member
             .partitions(Ownership::Revoking)
             .partition(|partition| reported.binary_search(partition).is_ok());
-        // Allow at least one session timeout, because a member that gets no responses may keep reading for that long.
+        // Allow at least one session timeout, because a member that receives no responses may keep reading for that
+        // long.
         let timeout = Nanos::from_millis(member.registration.rebalance_timeout_ms.into());
         let deadline = member.revoke_deadline.unwrap_or(now + timeout.max(session));
         member.revoke_deadline = (!kept.is_empty()).then_some(deadline);
@@ -378,8 +379,8 @@ impl GroupHandler<'_> {
         let now = self.cx.now.monotonic;
         let timing = self.timing(id);
         let short = Nanos(timing.interval.0 / REBALANCE_SPEEDUP);
-        // If any member's deadline falls within the interval, schedule the sender's next heartbeat for that deadline,
-        // so that the sender can take over the expired member's partitions without delay.
+        // If any member's deadline falls within the interval, schedule the sender's next heartbeat at that deadline.
+        // The sender can then take over the expired member's partitions without delay.
         let interval = match self.group.rebalance {
             Rebalance::Done => match self.group.deadline_min {
                 Some(deadline) => (deadline - now).clamp(short, timing.interval),
@@ -399,7 +400,7 @@ impl GroupHandler<'_> {
         let member = &self.group.members[id];
 
         // T4: withhold a newly assigned partition while a transaction has staged an offset for it. The committed offset
-        // may be about to change, so the member must not start reading from it yet.
+        // may be about to change, so the member must not start reading from that offset yet.
         let is_held_back = |partition: &PartitionId| {
             self.group.has_staged(*partition)
                 && reported.is_none_or(|reported| reported.binary_search(partition).is_err())
@@ -423,8 +424,8 @@ impl GroupHandler<'_> {
             self.cx.may_see_topic(&named.topic).then_some(GroupPartition { committed, ..named })
         };
 
-        // Cap the lease at the member's deadline, so that it stops reading before the coordinator may give its
-        // partitions to another member.
+        // Cap the lease at the member's deadline, so that the member stops reading before the coordinator is allowed to
+        // reassign its partitions.
         let session = member.deadline() - now;
         let lease = timing.lease.min(session);
 

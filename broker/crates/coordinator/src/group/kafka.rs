@@ -92,7 +92,8 @@ impl Coordinator {
     }
 }
 
-/// Whether this result depends on the group's state and is fatal to a Kafka client's application.
+/// Whether this result depends on the group's state and would be a fatal error for an application that uses a Kafka
+/// client.
 fn is_fatal(result: &Result<ConsumerReply, GroupError>) -> bool {
     match result {
         Ok(reply) => matches!(reply, ConsumerReply::CommitRefused(ClassicError::FencedInstance)),

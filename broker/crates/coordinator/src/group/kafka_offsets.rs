@@ -24,8 +24,8 @@ use super::record::Record;
 use super::state::{Group, Member};
 use super::{Context, GroupError};
 
-/// Up to this many subscribed topics are collected even if the work budget is spent. That costs about as much as a few
-/// requests.
+/// Up to this many subscribed topics are collected even if the work budget is spent. Collecting that many costs about
+/// as much as a few requests.
 const CHEAP_TOPICS_MAX: usize = 256;
 
 /// A page of offsets ends when it has reached this size.
@@ -52,7 +52,8 @@ impl GroupHandler<'_> {
         }
         changes.retain(|change| !self.cx.metadata.is_deleted(change.partition()));
 
-        // Decide this before writing the first record, after which a new group would count as an existing one.
+        // Decide this before writing the first record, because a new group counts as an existing group once it has a
+        // record.
         let may_grow = self.may_store(changes.iter().filter_map(|change| match change {
             OffsetChange::Set(offset) => Some(offset),
             OffsetChange::Remove(_) => None,
@@ -120,8 +121,8 @@ impl GroupHandler<'_> {
         Ok(ConsumerReply::OffsetsChanged { refused: refused.into_iter().collect() })
     }
 
-    /// Returns the topics that the group's members subscribe to. Fails if the data of the classic members does not list
-    /// their topics, because such members may be using any offset.
+    /// Returns the topics that the group's members subscribe to. Fails if the group has classic members whose data does
+    /// not list their topics, because such members might be using any of the offsets.
     pub(super) fn subscribed_topics(&self) -> Result<BTreeSet<TopicId>, GroupError> {
         if self.group.classic.has_members() {
             let names = self.group.classic.subscribed_topics().ok_or(NOT_EMPTY)?;
@@ -175,15 +176,15 @@ impl Group {
         changes: &[OffsetChange],
     ) -> Result<(), GroupError> {
         let member = self.kafka_member(&claim.id)?;
-        // A commit sent just before the member got its new epoch is still valid for the partitions that the member
-        // kept.
+        // If the member sent a commit just before it received its new epoch, the commit is still valid for the
+        // partitions that the member kept.
         let is_allowed = claim.epoch == member.registration.epoch
             || claim.epoch == member.registration.previous_epoch
                 && changes.iter().all(|change| member.has_kept(change.partition()));
         if is_allowed { Ok(()) } else { Err(STALE_EPOCH) }
     }
 
-    /// The KIP-848 member with this id, unless it has left to restart.
+    /// The KIP-848 member with this id, unless it has left in order to restart.
     fn kafka_member(&self, id: &str) -> Result<&Member, GroupError> {
         let member = self.members.get(id).ok_or(UNKNOWN_MEMBER)?;
         let is_present = member.registration.kafka.is_some() && !member.registration.is_away;

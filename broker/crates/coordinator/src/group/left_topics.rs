@@ -18,7 +18,7 @@ const LOOK_MS_MAX: u64 = 60_000;
 
 #[derive(Debug, Default)]
 pub struct LeftTopics {
-    /// For each offset, the time since which every check has found it with no subscriber and no new commit.
+    /// For each offset, the time since which its partition has had no subscriber and no new commit at any check.
     unused_since: BTreeMap<PartitionId, Monotonic>,
     next_look: Monotonic,
 }

@@ -3,7 +3,7 @@
 //! Each group lives in one partition of an internal topic, its coordinator partition. That partition's leader runs a
 //! [`Coordinator`], whose state is a fold over the partition's records. The coordinator knows nothing about logs or
 //! connections: the shard replays the partition, appends the [`Journal`], and holds back each response until the
-//! journal is committed. A periodic sweep expires the members and offsets of groups that get no requests.
+//! journal is committed. A periodic sweep expires members and offsets in groups that receive no requests.
 //!
 //! | To read about | see |
 //! | --- | --- |
@@ -93,11 +93,11 @@ use state::Group;
 use timing::Timing;
 pub use wall_watch::WallWatch;
 
-/// The number of groups or partitions per response. With maximum-length strings, that is about 1 MiB.
+/// The number of groups or partitions per response. With maximum-length strings, a full response is about 1 MiB.
 const PAGE: usize = 200;
 /// The number of idle groups that one sweep checks.
 const SWEPT_GROUPS: usize = 16;
-/// The most classic groups with an expired deadline that one sweep handles.
+/// One sweep handles the expired deadlines of at most this many classic groups.
 const DUE_GROUPS_MAX: usize = 64;
 
 // A single member must be able to subscribe to every topic in the cluster.
@@ -107,7 +107,7 @@ const _: () = assert!(MEMBER_PARTITIONS_MAX >= PARTITIONS_MAX as usize);
 /// The changes that a coordinator has not yet appended to its coordinator partition.
 pub type Journal = crate::journal::Journal<Record>;
 
-/// Why a request was rejected, with a human-readable explanation.
+/// The reason for rejecting a request, together with a human-readable explanation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct GroupError {
     pub code: ErrorCode,
@@ -157,7 +157,8 @@ impl Context<'_> {
     }
 }
 
-/// Identifies a client's connection to a shard of this broker. It is opaque to the coordinator, which only compares it.
+/// Identifies a client's connection to a shard of this broker. The coordinator treats the id as opaque, and only
+/// compares it with other ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct ConnectionId {
     pub shard: ShardId,
@@ -195,8 +196,8 @@ pub struct Coordinator {
     swept: Arc<str>,
     snapshot: SnapshotCursor,
     backlog: Backlog,
-    /// The groups that have members or a partially replayed classic state. There may be far more dead groups, and no
-    /// step scans all of those.
+    /// The groups that have members or a partially replayed classic state. Dead groups may be far more numerous, so no
+    /// step scans all of them.
     active: BTreeSet<Arc<str>>,
     /// The earliest deadline of each classic group that has one. This index is needed because all members of a classic
     /// group may be waiting for responses, in which case no request arrives to trigger the deadline check.
@@ -209,7 +210,8 @@ pub struct Coordinator {
 }
 
 impl Coordinator {
-    /// Applies a record for the named group during replay. The group's account is charged even if it is over its share.
+    /// Applies a record for the named group during replay. The group's account is charged even if the account is over
+    /// its share.
     pub fn apply_committed(&mut self, stored: &Ledger, name: &str, record: &Record) {
         match record {
             Record::Offset(_) if is_planted(Bug::OffsetsNotReplayed) => {}
@@ -252,8 +254,8 @@ impl Coordinator {
         self.backlog.admits(journal, account)
     }
 
-    /// Called when replay has skipped lost records, so two members may appear to own the same partition. All members
-    /// must rejoin.
+    /// Called when replay has skipped lost records. Two members may then appear to own the same partition, so all
+    /// members must rejoin.
     pub fn recover_from_loss(&mut self, cx: &Context<'_>, journal: &mut Journal) {
         for name in self.names_after("", usize::MAX) {
             self.change(&name, |group| {
@@ -313,8 +315,8 @@ impl Coordinator {
         })
     }
 
-    /// Expires members and offsets of the next few groups. Groups that get requests need no sweep.
-    /// Also acts on the deadlines of all classic groups.
+    /// Expires members and offsets in the next few groups, and acts on the deadlines of all classic groups. Groups that
+    /// receive requests need no sweep.
     pub fn sweep(&mut self, cx: &Context<'_>, journal: &mut Journal) {
         let due = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now.monotonic);
         let due: Vec<_> = due.take(DUE_GROUPS_MAX).map(|(_, name)| Arc::clone(name)).collect();
@@ -322,8 +324,8 @@ impl Coordinator {
             self.sweep_group(cx, journal, &name);
         }
 
-        // A spent budget stops the sweep, but only after at least one group, so every group is reached however busy the
-        // shard is.
+        // The sweep stops when the budget is spent, but it always checks at least one group first. It therefore reaches
+        // every group eventually, however busy the shard is.
         let names = self.names_after(&self.swept, SWEPT_GROUPS + 1);
         for (count, name) in names.into_iter().enumerate() {
             if count == SWEPT_GROUPS || count > 0 && cx.budget.is_spent() {
@@ -375,7 +377,7 @@ impl Coordinator {
         }
     }
 
-    /// The groups that sort after this name, each with its problems.
+    /// The groups whose names sort after this name, each with its problems.
     pub fn reports_after(
         &self,
         cx: &Context<'_>,

@@ -12,7 +12,7 @@ const PROGRAM_BYTES_LIMITS: [usize; 6] =
 /// The largest program that is compiled even if the step's work budget is spent.
 const SMALL_PROGRAM_BYTES_MAX: usize = 12 << 10;
 const HEAP_BYTES_MAX: usize = 2 << 20;
-/// The cost of compiling, per byte of program and of pattern text.
+/// The cost of compiling one byte of program and one byte of pattern text, respectively.
 const PROGRAM_BYTE_UNITS: usize = 4;
 const TEXT_BYTE_UNITS: usize = 100;
 
@@ -48,7 +48,8 @@ impl Pattern {
         self.regex.is_match(name)
     }
 
-    /// A search keeps a table as large as the program for each capturing group. The whole match is one such group.
+    /// For each capturing group, a search keeps a table as large as the program. The whole match counts as one such
+    /// group.
     pub fn heap_bytes(&self) -> usize {
         self.program_bytes * (1 + self.regex.captures_len())
     }
@@ -56,15 +57,15 @@ impl Pattern {
 
 fn build(text: &str, program_bytes_max: usize) -> Option<Regex> {
     let build = |text: &str| RegexBuilder::new(text).size_limit(program_bytes_max).build().ok();
-    // The enclosing parentheses would make `a)(b` valid, so the text is also compiled by itself.
+    // The enclosing parentheses would make `a)(b` valid, so also compile the text without them.
     build(text).and_then(|_| build(&format!("^(?:{text})$")))
 }
 
-/// Makes groups non-capturing, which needs far less memory. librdkafka joins its patterns as `(a)|(b)`, and this
-/// becomes `(?:a)|(?:b)`.
+/// Makes groups non-capturing, because such groups need far less memory. librdkafka joins its patterns as `(a)|(b)`,
+/// and this becomes `(?:a)|(?:b)`.
 ///
 /// A `(` inside a character class such as `[(a]` is rewritten too. That only adds `?` and `:` to the class, and no
-/// topic name contains them. The range `[(-z]` stays as it is.
+/// topic name contains either character. The range `[(-z]` stays as it is.
 fn without_captures(text: &str) -> String {
     let may_follow = |next: &char| !matches!(next, '?' | '-' | '#') && !next.is_whitespace();
     let mut rewritten = String::new();

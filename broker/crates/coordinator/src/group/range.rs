@@ -11,8 +11,8 @@ use corelog_protocol::ids::{PartitionId, TopicId};
 #[derive(Debug)]
 pub struct Subscriber<'a> {
     pub topics: &'a BTreeSet<TopicId>,
-    /// The instance id of a static member, so that the member keeps its position after a restart. For any other member,
-    /// this is the member id.
+    /// For a static member, this is the instance id, so that the member keeps its position after a restart. For any
+    /// other member, it is the member id.
     pub name: &'a str,
 }
 

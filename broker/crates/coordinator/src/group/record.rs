@@ -1,4 +1,4 @@
-//! The records in a coordinator partition. Each sets or removes one item of one group, so replay is idempotent.
+//! The records in a coordinator partition. Each record sets or removes one item of one group, so replay is idempotent.
 //!
 //! ```text
 //! key:   name of the group
@@ -57,8 +57,8 @@ pub enum Record {
         position: u32,
         bytes: Box<[u8]>,
     },
-    /// Like [`Self::Member`], but the subscription is taken from the member `like` or, failing that, from the parts
-    /// that precede this record.
+    /// Like [`Self::Member`], but the subscription is taken from the member `like`. If no member is named, it is taken
+    /// from the parts that precede this record.
     LargeMember {
         id: Arc<str>,
         rest: Arc<Registration>,
@@ -83,11 +83,11 @@ pub enum Record {
 /// The durable group-level fields.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Header {
-    /// The latest epoch that a member was given.
+    /// The latest epoch that was issued to any member.
     pub epoch: i32,
     pub assigner: Assigner,
-    /// The time of the last leave, reset, or commit by a non-member. An empty group's offsets expire relative to this
-    /// time.
+    /// The last time that a member left, the offsets were reset, or a non-member committed. An empty group's offsets
+    /// expire relative to this time.
     pub used_at: Wall,
     pub beginning: Beginning,
 }
@@ -120,7 +120,7 @@ pub struct Registration {
     pub subscription: Arc<Subscription>,
     /// Set for a member that speaks KIP-848.
     pub kafka: Option<KafkaClient>,
-    /// The sender of the last heartbeat. The member gets only partitions that this subject may read.
+    /// The sender of the last heartbeat. The member is assigned only partitions that this subject may read.
     pub subject: Subject,
 }
 
@@ -163,7 +163,7 @@ impl KafkaClient {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ownership {
     Assigned = 1,
-    /// The member has to release the partition, and has not reported that yet.
+    /// The member must release the partition, but has not yet reported doing so.
     Revoking = 2,
 }
 

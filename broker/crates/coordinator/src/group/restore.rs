@@ -13,10 +13,10 @@ use corelog_protocol::message::CommittedOffset;
 use super::{Context, Coordinator, GroupSettings, Journal, Record, WorkBudget};
 
 impl Coordinator {
-    /// Removes all members, and moves each committed offset that is at or past the restored end of its partition to the
-    /// first offset that new records will get. `jump_of` returns the range between those two offsets (the offset jump),
-    /// if the partition's end is known. Returns the number of committed offsets that were beyond the end of their
-    /// partition.
+    /// Removes all members and adjusts the committed offsets. If an offset is at or past its partition's restored end,
+    /// it moves to the offset of the partition's first new record. If the partition's end is known, `jump_of` returns
+    /// the offset jump, which is the range from that end to the first new record. Returns the number of committed
+    /// offsets that were beyond the end of their partition.
     ///
     /// The groups count as used at `now`, so that the time elapsed since the restore point does not expire any offsets.
     pub fn mend_restored(

@@ -7,8 +7,9 @@
 //! 0 ─── any growth ───┤ 7/8 ├─ offsets of small groups, new groups ─┤ 15/16 ├─ members of existing groups ─┤
 //! ```
 //!
-//! A group with offsets also prepays for a few members, so they can rejoin even if the whole ledger is full. An offset
-//! that replaces one of the same size needs no extra space, and no offset is ever dropped to free memory.
+//! A group with offsets also prepays for a few members, so those members can rejoin even if the whole ledger is full.
+//! Replacing an offset with another of the same size needs no extra space, and no offset is ever dropped to free
+//! memory.
 
 use corelog_base::account::{Account, Charge, Ledger, Use};
 use corelog_protocol::ErrorCode;
@@ -19,9 +20,9 @@ use super::handler::GroupHandler;
 use super::record::Record;
 use super::state::{GROUP_BYTES, Group, OFFSET_BYTES, offset_bytes};
 
-/// A group is small while its offsets take at most this much. That is about 130 partitions.
+/// A group counts as small while its offsets use at most this many bytes, which is enough for about 130 partitions.
 const SMALL_OFFSETS_BYTES: usize = 16 << 10;
-/// The account of a group with offsets is charged in advance for a few members, even while the group has none. The
+/// If a group has offsets, its account is charged in advance for a few members, even while the group is empty. The
 /// charge is a fixed amount plus an amount per offset.
 const PREPAID_BYTES: usize = 3 << 10;
 const PREPAID_BYTES_PER_OFFSET: usize = 40;
@@ -84,7 +85,7 @@ impl GroupHandler<'_> {
 
     /// Whether this client account may take over paying for the group, for example because the application has moved to
     /// a new address or user. If the current account has no share limit, the takeover is always allowed. Otherwise the
-    /// group must be empty and fit in the new account's share.
+    /// group must be empty and must fit in the new account's share.
     fn may_take_over(&self, account: &Account) -> bool {
         let is_client = |account: &Account| !matches!(account, Account::Unknown | Account::Reserve);
         if !is_client(account) || account == self.group.account() {
@@ -115,8 +116,8 @@ impl GroupHandler<'_> {
         self.bytes_max(growth).saturating_sub(self.group.total_bytes())
     }
 
-    /// Whether there is space for all of these offsets. Accepting only some would let a flood of large groups fill the
-    /// space reserved for small ones.
+    /// Whether there is space for all of these offsets. Accepting only some of them would let a flood of large groups
+    /// fill the space reserved for small ones.
     pub fn may_store<'o>(&self, offsets: impl IntoIterator<Item = &'o CommittedOffset>) -> bool {
         let mut added_bytes = 0;
         for new in offsets {
@@ -146,12 +147,12 @@ impl GroupHandler<'_> {
             && (is_modest || self.may_grow(offsets.iter().map(offset_bytes).sum()))
     }
 
-    /// Whether the offset replaces one that takes at least as much memory.
+    /// Whether the new offset replaces an existing offset that uses at least as much memory.
     pub fn fits(&self, new: &CommittedOffset) -> bool {
         self.group.offsets.get(&new.partition).is_some_and(|old| new.text.len() <= old.text.len())
     }
 
-    /// The size that the group may reach by this kind of growth.
+    /// The size that the group may reach through this kind of growth.
     fn bytes_max(&self, growth: Growth) -> usize {
         let Some(charge) = self.group.charge.as_ref().filter(|_| self.cx.may_grow) else {
             return 0;
@@ -159,8 +160,8 @@ impl GroupHandler<'_> {
         let share = charge.held_by_account() + charge.room();
         let capacity = self.cx.stored.capacity();
 
-        // Keep a reserve in the whole ledger as well as in each share. An application that gets a new address on every
-        // start has many accounts, and could otherwise fill the ledger.
+        // Keep a reserve in the whole ledger as well as in each share. An application whose address changes on every
+        // start uses many accounts, and could otherwise fill the ledger.
         let (kept_of_share, kept_of_ledger) = match growth {
             Growth::LargeOffsets => (share / 8, capacity / 32),
             Growth::SmallGroup => (share / 16, capacity / 64),

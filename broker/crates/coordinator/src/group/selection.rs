@@ -1,4 +1,4 @@
-//! Tracks the topics that members have subscribed to and may read, and keeps them up to date as the metadata changes.
+//! Tracks which subscribed topics each member may read, and updates that set as the metadata changes.
 //!
 //! Members with the same subscription and permissions share one `Selection`. Updates are incremental:
 //!
@@ -76,7 +76,7 @@ impl Selections {
     /// have changed.
     ///
     /// A paused update resumes instead of restarting, so it finishes no matter how often the metadata changes. The next
-    /// update picks up those changes.
+    /// update picks up any changes made in the meantime.
     pub fn update(
         &mut self,
         cx: &Context<'_>,
@@ -96,7 +96,7 @@ impl Selections {
         result.map(|()| std::mem::take(&mut self.has_changed))
     }
 
-    /// Gives each member its selection, and drops the selections without a member.
+    /// Assigns a selection to each member, and drops the selections that no member uses.
     fn follow_members(&mut self, metadata: &State, members: &mut BTreeMap<Arc<str>, Box<Member>>) {
         let mut used = BTreeSet::new();
         for member in members.values_mut() {
@@ -152,7 +152,8 @@ impl Selections {
         self.of(member).map_or(&NO_TOPICS, |selection| &selection.topics)
     }
 
-    /// A digest of all partitions of [`Self::topics_of`]. Returns `None` while those partitions are changing.
+    /// A digest of all partitions in the topics that [`Self::topics_of`] returns. Returns `None` while those partitions
+    /// are changing.
     pub fn digest_of(&self, member: &Member) -> Option<AssignmentDigest> {
         self.of(member)?.digest
     }
@@ -165,7 +166,7 @@ impl Selections {
         })
     }
 
-    /// Number of topics that [`Self::topics`] visits. A topic counts once for each selection that has it.
+    /// Number of topics that [`Self::topics`] visits. A topic counts once for each selection that contains it.
     pub fn topic_count(&self) -> usize {
         self.all.values().map(|selection| selection.topics.len()).sum()
     }
@@ -186,7 +187,7 @@ impl Selections {
     }
 }
 
-/// The member's subject, without its address unless an ACL rule depends on addresses. Dropping the address lets members
+/// The member's subject. The address is included only if some ACL rule depends on addresses. Omitting it lets members
 /// of the same user share a selection even if they run on different hosts.
 fn deciding_subject(metadata: &State, registration: &Registration) -> Subject {
     match &registration.subject {
@@ -229,7 +230,7 @@ struct Selection {
     next_kept_topic: Option<TopicId>,
     next_name: u32,
     next_partition: PartitionId,
-    /// The maximum size of the selection that the group's account allows during the current time slice.
+    /// The size to which the group's account allows the selection to grow during the current time slice.
     bytes_max: usize,
 }
 
@@ -237,8 +238,8 @@ struct Selection {
 enum Program {
     /// The subscription has no pattern, or has one that this broker cannot compile.
     None,
-    /// The pattern is compiled on first use. It has not been needed yet, because the member has had no permission for
-    /// any topic so far.
+    /// The pattern is compiled on first use. It has not been needed yet, because so far the member has not been
+    /// permitted to read any topic.
     NotCompiled,
     Compiled(Pattern),
 }
@@ -264,7 +265,7 @@ impl Selection {
         }
     }
 
-    /// Plans the work for the changes since the previous update began.
+    /// Plans the work that is needed to process the changes made since the previous update began.
     fn begin_update(&mut self, metadata: &State) {
         if self.deleted_topics != metadata.deleted_topic_count() {
             self.deleted_topics = metadata.deleted_topic_count();

@@ -1,5 +1,5 @@
-//! A group's recent failures, for its description and the health checks. They are not durable, so a new coordinator
-//! starts with none.
+//! A group's recent failures, which appear in its description and in the health checks. The failures are not durable,
+//! so a new coordinator starts with none.
 //!
 //! A standstill is an offset at which a partition's owners keep getting removed. It ends when a commit moves past that
 //! offset.
@@ -15,8 +15,8 @@ use super::topics;
 
 /// A failure is forgotten after this long without another one.
 const REMEMBERED: Nanos = Nanos::from_secs(600);
-/// The interval between scans for old failures. A scan can be long, because a group may have a failure for each of its
-/// partitions.
+/// The interval between scans for old failures. A scan can take a long time, because a group may have a failure for
+/// each of its partitions.
 const FORGET_INTERVAL: Nanos = Nanos::from_secs(1);
 /// Estimated heap bytes for the failures in one partition.
 const FAILURES_BYTES: usize = 64;
@@ -62,7 +62,7 @@ impl Removal {
         }
     }
 
-    /// Whether the removal indicates a member failure, which a record may have caused.
+    /// Whether the removal indicates that the member failed, possibly because of a record that it was processing.
     pub fn is_failure(self) -> bool {
         matches!(
             self,
@@ -111,7 +111,7 @@ impl Setbacks {
     }
 
     /// Called when a partition's owner has failed at this offset. The failure is remembered for an extra
-    /// `processing_max`, because the next owner may work on the record that long before it fails too.
+    /// `processing_max`, because the next owner may spend that much time on the record before failing too.
     pub fn on_failure(
         &mut self,
         now: Monotonic,
@@ -139,7 +139,7 @@ impl Setbacks {
     }
 
     /// Called when a member has survived a full session. Clears the crash counts of the member's partitions. A commit
-    /// would also clear them, but a partition without new records gets no commit.
+    /// would also clear them, but members do not commit for a partition that has no new records.
     pub fn on_survived(&mut self, owned: impl Iterator<Item = PartitionId>) {
         if self.failures.is_empty() {
             return;

@@ -3,7 +3,8 @@
 use corelog_base::io::time::Nanos;
 use serde::{Deserialize, Serialize};
 
-/// The target maximum of heartbeats per second on a shard. With more members, the interval gets longer.
+/// The most heartbeats per second that a shard aims to handle. If its members would exceed this rate, the heartbeat
+/// interval is lengthened.
 const HEARTBEATS_PER_SECOND: u64 = 2_000;
 
 /// Consumer group settings. They should be the same on all brokers in a cluster.
@@ -14,21 +15,21 @@ pub struct GroupSettings {
     pub heartbeat_interval_ms: u32,
     /// A member is removed after this long without a heartbeat, unless it has chosen its own timeout.
     pub session_timeout_ms: u32,
-    /// A member whose connection has closed is removed after this long, unless it has chosen its own grace period or is
-    /// static.
+    /// A member is removed this long after its connection closes, unless the member is static or has chosen its own
+    /// grace period.
     pub reconnect_grace_ms: u32,
     /// Bounds on the session timeout and reconnect grace period that a member may choose.
     pub member_timeout_ms_min: u32,
     pub member_timeout_ms_max: u32,
-    /// How long a previously empty classic group waits after each new member for more to join, before its first
-    /// generation begins.
+    /// How long a previously empty classic group waits for more members before it begins its first generation. Each new
+    /// member restarts the wait.
     pub first_rebalance_delay_ms: u32,
     /// A group and its offsets are deleted after this long with no members and no commits.
     pub offsets_retention_ms: u64,
-    /// A transactional id without a transaction for this long is forgotten.
+    /// A transactional id is forgotten after this long without a transaction.
     pub transactional_id_retention_ms: u64,
-    /// A coordinator partition is snapshotted after this many bytes of changes, or after as many bytes as its groups
-    /// take up in total, if that is more. The setting also applies to a partition's queues.
+    /// A coordinator partition is snapshotted after this many bytes of changes. If the total size of its groups is
+    /// larger, that size is the threshold instead. The setting also applies to a partition's queues.
     pub snapshot_bytes: u32,
 }
 

@@ -1,7 +1,7 @@
 //! Kafka's share groups (KIP-932). Their records are delivered by queues named after the group; see `crate::queue`.
 //!
 //! Every member gets all partitions of its topics, so partitions have no owners and nothing is rebalanced. The group
-//! only has two jobs: it tells its members which partitions exist, and it lets tools list the members and the topics on
+//! has only two jobs: it tells its members which partitions exist, and it lets tools list the members and the topics on
 //! which the group has queues.
 
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const NO_SHARE_GROUP: GroupError = GroupError::new(
     "the group is not a share group: use another name, or delete the group",
 );
 
-/// The assignment last sent to a member, as a hash of each topic's id and partition count.
+/// A hash of the assignment that was last sent to a member. It covers each topic's id and partition count.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AssignmentDigest(u64);
 
@@ -98,7 +98,8 @@ impl GroupHandler<'_> {
 
     fn may_add_share_topics(&self, topics: impl Iterator<Item = TopicId>) -> bool {
         let added = topics.filter(|topic| !self.group.share_topics.contains(topic)).count();
-        // A request creates its group even if it names no topics, so a new group counts as one more topic.
+        // A request creates its group even if the request names no topics, so charge a new group as if it were one more
+        // topic.
         self.may_grow((added + usize::from(self.group.is_void())) * SHARE_TOPIC_BYTES)
     }
 
@@ -167,7 +168,7 @@ impl GroupHandler<'_> {
         })
     }
 
-    /// Returns the member's partitions, unless it already knows them.
+    /// Returns the member's partitions, unless the member already knows them.
     ///
     /// A changed assignment comes with a new epoch, so if a member misses the response, the old epoch in its next
     /// heartbeat reveals the loss.

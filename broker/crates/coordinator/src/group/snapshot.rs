@@ -1,9 +1,9 @@
-//! Snapshots all groups by rewriting their records a few at a time. Once the snapshot is committed, the records before
-//! it are no longer needed.
+//! Snapshots all groups by rewriting their records a few at a time. Once the snapshot is committed, the records that
+//! precede it are no longer needed.
 //!
-//! A group may change between two slices. That is safe because each record holds the value at the time it was written,
-//! and every later change has a later record. Only the first part of each group (`Part::Head`) is written in one go,
-//! because its records refer to each other.
+//! A group may change between two slices. That is safe because each record holds the value that was current when the
+//! record was written, and every later change is written as a later record. Only the first part of each group
+//! (`Part::Head`) is written in one go, because its records refer to each other.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::state::Group;
 use super::subscriptions::member_records;
 use super::{Coordinator, Journal};
 
-/// A snapshot pauses while the journal has this many records.
+/// A snapshot pauses while this many records are queued in the journal.
 pub const SNAPSHOT_BACKLOG: usize = 256;
 
 /// The position at which a snapshot resumes. The default is the beginning.

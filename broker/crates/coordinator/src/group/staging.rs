@@ -1,8 +1,8 @@
-//! Transactional offset commits (KIP-447). A transaction stages its offsets, and they are committed or dropped when it
-//! ends.
+//! Transactional offset commits (KIP-447). A transaction stages its offsets, which are committed or dropped when the
+//! transaction ends.
 //!
-//! While a partition has a staged offset, the position at which its next reader must start is unknown. A native member
-//! is therefore not given the partition yet, and a Kafka client that asks for stable offsets gets a retriable error.
+//! While a partition has a staged offset, the start position for its next reader is unknown. A native member is
+//! therefore not given the partition yet, and a Kafka client that asks for stable offsets gets a retriable error.
 
 use std::sync::Arc;
 
@@ -137,8 +137,8 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// Only a prefix of these records may survive a crash. The next leader then ends the transaction again, which
-    /// handles the rest.
+    /// A crash may preserve only a prefix of these records. The next leader then ends the transaction again, and
+    /// thereby writes the remaining records.
     fn end_transaction(&mut self, producer: ProducerId, outcome: TransactionOutcome) {
         for staged in self.group.staged_by(producer).cloned().collect::<Vec<_>>() {
             let partition = staged.partition;
@@ -166,7 +166,7 @@ impl GroupHandler<'_> {
         }
     }
 
-    /// A commit outside a transaction supersedes the staged offsets of its partition that are at most `through`.
+    /// A commit outside a transaction supersedes the partition's staged offsets up to and including `through`.
     pub fn supersede_staged(&mut self, partition: PartitionId, through: Offset) {
         let superseded: Vec<_> =
             self.group.staged_in(partition).filter(|(_, offset)| *offset <= through).collect();

@@ -1,6 +1,6 @@
-//! The state of one group. Only [`Group::apply`] changes its durable values, so a replay of the records gives the same
-//! group. Targets and deadlines are not durable: a new coordinator derives them again. The classic part writes its own
-//! records, see `classic/image.rs`.
+//! The state of one group. Only [`Group::apply`] changes its durable values, so replaying the records reproduces the
+//! same group. Targets and deadlines are not durable: a new coordinator derives them again. The classic part writes its
+//! own records, see `classic/image.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,12 +34,14 @@ pub struct Group {
     pub header: Header,
     /// The account stored in the group's records.
     pub stored_account: Account,
-    /// The group's memory charge to its account; see `room`. `None` only if the group was deleted or never written.
+    /// The memory that is charged to the group's account; see `room`. `None` only if the group was deleted or never
+    /// written.
     pub charge: Option<Charge>,
     pub members: BTreeMap<Arc<str>, Box<Member>>,
     pub subscriptions: Subscriptions,
     pub selections: Selections,
-    /// The partitions that the members subscribe to, as of the last rebalance or, in a classic group, the last count.
+    /// The partitions that the members subscribe to, as of the last rebalance. In a classic group, the value is as of
+    /// the last count.
     pub subscribed: Subscribed,
     /// The heap bytes of all members' targets at the time they were computed.
     pub target_bytes: usize,
@@ -60,7 +62,7 @@ pub struct Group {
     pub rebalance: Rebalance,
     /// When the rebalance began or a partition last moved. `None` if no rebalance is running.
     pub progress_at: Option<Monotonic>,
-    /// The cluster's deleted-topic count at the time the group last dropped the offsets of deleted topics.
+    /// The number of deleted topics in the cluster when the group last dropped its offsets for deleted topics.
     pub deleted_topics: usize,
     /// A lower bound on all members' deadlines. `None` if the group had no members at the last check.
     pub deadline_min: Option<Monotonic>,
@@ -92,12 +94,12 @@ pub struct Member {
     /// to other members.
     pub late_at: Option<Monotonic>,
     pub session_deadline: Monotonic,
-    /// When the member is removed unless it has released its revoked partitions.
+    /// The deadline by which the member must release its revoked partitions. If it misses the deadline, it is removed.
     pub revoke_deadline: Option<Monotonic>,
     /// When the member's current run of stale-epoch heartbeats began.
     pub outdated_since: Option<Monotonic>,
     pub contact: Contact,
-    /// Time of the member's first heartbeat at this coordinator.
+    /// When this coordinator first received a heartbeat from the member.
     pub known_since: Option<Monotonic>,
     /// The topics that the member reads. `None` until the group's selections are updated.
     pub selection: Option<SelectionId>,
@@ -108,14 +110,14 @@ pub struct Member {
     pub assignment_digest: Option<AssignmentDigest>,
 }
 
-/// The connection of a member's last heartbeat.
+/// The connection on which a member's last heartbeat arrived.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Contact {
     /// The member has sent no heartbeat to this coordinator, or has left for a restart.
     #[default]
     None,
     /// `lease` is how long the last heartbeat allows the member to keep reading. If the connection closes, the member
-    /// is removed after that time.
+    /// is removed once that much time has passed.
     Open {
         connection: ConnectionId,
         lease: Nanos,
@@ -271,8 +273,8 @@ impl Group {
                 self.subscriptions.remove(&member.registration.subscription);
             }
             Record::Ownership(id, partition, ownership) => {
-                // The member may be unknown if the record that added it is below the log start offset. Skipping is
-                // safe, because a snapshot of the group then follows later in the log.
+                // The member may be unknown if the record that added it is below the log start offset. Skipping the
+                // current record is safe, because in that case a snapshot of the group follows later in the log.
                 let Some(member) = self.members.get_mut(id) else { return };
                 self.bytes -= member.owned.len() * OWNERSHIP_BYTES;
                 match ownership {

@@ -1,5 +1,5 @@
-//! Tests for subscriptions as large as the whole cluster: the work they cause, their records, and the partitions that
-//! stay unowned.
+//! Tests for subscriptions that cover the whole cluster. They check how much work such subscriptions cause, how they
+//! are stored in records, and which partitions stay unowned.
 
 use corelog_api::kafka_group::{ConsumerHeartbeat, ConsumerReply, ConsumerRequest, ShareRequest};
 use corelog_base::io::time::Wall;
@@ -60,7 +60,7 @@ impl Scene {
         (all.iter().map(|work| work.matches).sum(), all.iter().map(|work| work.assignments).sum())
     }
 
-    /// Takes the journal's records as a replay would read them from minimum-size batches.
+    /// Takes the journal's records, in the form in which a replay would read them from minimum-size batches.
     pub fn take_records(&mut self) -> Vec<Record> {
         let mut journal = std::mem::take(&mut self.journal);
         let mut records = Vec::new();

@@ -2,15 +2,15 @@
 //! large ones are also deduplicated in the log.
 //!
 //! A small subscription is stored inline in its member's record, which is rewritten at each new epoch. A large one does
-//! not fit in a record, so it is written in parts before the first member that uses it. Later records refer to a member
-//! that already has it:
+//! not fit in a record, so it is split into parts, which precede the record of the first member that uses it. Later
+//! records refer to a member that already has the subscription:
 //!
 //! ```text
 //! SubscriptionPart … SubscriptionPart   LargeMember a, from the parts   LargeMember b, like a   LargeMember a, like a
 //! ```
 //!
-//! If only some parts survive a crash, they have no effect. A replay that starts after the parts gives the member an
-//! empty subscription until it reaches the group's snapshot.
+//! If only some parts survive a crash, they have no effect. If a replay starts after the parts, the member's
+//! subscription is empty until the replay reaches the group's snapshot.
 
 use std::sync::Arc;
 
@@ -25,8 +25,8 @@ use super::record::{Record, Registration};
 use super::state::Group;
 
 const FORMAT: u8 = 1;
-/// The maximum size of one subscription part. It leaves space for the record's other fields within the journal's record
-/// size limit.
+/// The maximum size of one subscription part. This size leaves space for the record's other fields within the journal's
+/// record size limit.
 const PART_BYTES_MAX: usize = 12 << 10;
 /// Estimated heap overhead of a name in bytes, excluding its characters.
 const NAME_BYTES: usize = 48;
@@ -42,7 +42,7 @@ const BUSY: GroupError = GroupError::new(
 #[derive(Debug, Default)]
 pub struct Subscriptions {
     shared: Vec<Shared>,
-    /// The parts that the replay has read since the last large member.
+    /// The parts that the replay has read since the last `LargeMember` record.
     parts: Vec<u8>,
     bytes: usize,
 }
@@ -74,7 +74,7 @@ impl Subscriptions {
         subscription
     }
 
-    /// The bytes that one more member with this sorted subscription would add.
+    /// The number of bytes that would be added if one more member used this subscription, whose names must be sorted.
     pub fn added_bytes(&self, subscription: &Subscription) -> usize {
         let is_stored = self.iter().any(|stored| **stored == *subscription);
         bytes_per_member(subscription) + if is_stored { 0 } else { heap_bytes(subscription) }
@@ -120,8 +120,8 @@ fn heap_bytes(subscription: &Subscription) -> usize {
     subscription.bytes() + subscription.topics.len() * NAME_BYTES
 }
 
-/// The snapshot bytes that each member with this subscription adds. A small subscription is repeated in every member's
-/// record, while a large one is stored once.
+/// The number of bytes that each member with this subscription adds to a snapshot. A small subscription is repeated in
+/// every member's record, whereas a large one is stored once.
 fn bytes_per_member(subscription: &Subscription) -> usize {
     if subscription.is_small() { subscription.bytes() } else { 0 }
 }
@@ -165,7 +165,7 @@ impl GroupHandler<'_> {
 }
 
 impl Group {
-    /// The member with the lowest id that has this copy of a large subscription.
+    /// Among the members that share this copy of a large subscription, returns the one with the lowest id.
     pub fn first_member_with(&self, subscription: &Arc<Subscription>) -> Option<&Arc<str>> {
         if subscription.is_small() {
             return None;
@@ -177,7 +177,7 @@ impl Group {
     }
 }
 
-/// The records that store a member. `like` is a member that already has the same subscription from earlier records.
+/// The records that store a member. `like` is a member whose earlier records already store the same subscription.
 pub fn member_records(
     id: &Arc<str>,
     registration: &Arc<Registration>,

@@ -5,8 +5,8 @@
 //!        connection closes ─────── lease ───────▶ the coordinator removes the member
 //! ```
 //!
-//! A connection can only close after its last heartbeat was sent, so a member has stopped reading before its successor
-//! begins, even if only the broker has seen the connection close.
+//! A connection's last heartbeat is always sent before the connection closes, so a member stops reading before its
+//! successor begins. This holds even if only the broker has seen the connection close.
 
 use corelog_base::io::time::Nanos;
 
@@ -20,8 +20,8 @@ const HEARTBEATS_PER_LEASE: u64 = 3;
 pub struct Timing {
     /// Time between two heartbeats in a stable group.
     pub interval: Nanos,
-    /// How long one heartbeat allows the member to keep reading. This is also its grace period after its connection
-    /// closes.
+    /// How long one heartbeat allows the member to keep reading. This is also the grace period after the member's
+    /// connection closes.
     pub lease: Nanos,
     /// Time without a heartbeat after which the member is removed.
     pub session: Nanos,
@@ -34,7 +34,7 @@ impl Timing {
             chosen => chosen,
         };
         let grace_ms = match registration.reconnect_grace_ms {
-            // A static member's partitions are held for its restart, even after a crash.
+            // Hold a static member's partitions so that it can restart, even if it crashed.
             0 if !registration.instance.is_empty() => session_ms,
             0 => cx.settings.reconnect_grace_ms,
             chosen => chosen,

@@ -21,8 +21,8 @@ pub fn existing<'a>(
     ids.iter().filter_map(|id| metadata.topic_with_id(*id)).map(|topic| &**topic)
 }
 
-/// A member's subscription as the sender of the current request may see it. The list of names is truncated at
-/// `bytes_max`.
+/// The part of a member's subscription that the sender of the current request may see. The list of names is truncated
+/// at `bytes_max`.
 pub fn visible(cx: &Context<'_>, member: &Registration, bytes_max: usize) -> Subscription {
     let mut shown = Subscription::default();
 
@@ -91,7 +91,7 @@ pub fn by_topic(
     topics.into_values().filter(|topic| cx.may_see_topic(&topic.name)).collect()
 }
 
-/// The listed topics of a subscription that do not exist.
+/// The topic names in a subscription for which no topic exists.
 pub fn missing<'a>(
     metadata: &'a State,
     subscription: &'a Subscription,

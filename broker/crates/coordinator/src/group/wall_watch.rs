@@ -7,8 +7,8 @@ use super::GroupSettings;
 
 /// If the wall clock shifts by more than this relative to the monotonic clock, the shift counts as a jump.
 const DRIFT_MS_MAX: u64 = 60_000;
-/// A grace period after startup, during which a wrong clock can be corrected and members can return from a long
-/// downtime.
+/// A grace period after startup. It leaves time for a wrong clock to be corrected, and for members to return from a
+/// long downtime.
 const START_MS: u64 = 3_600_000;
 
 #[derive(Debug, Default)]
@@ -30,8 +30,8 @@ impl WallWatch {
         self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + distrust_ms);
     }
 
-    /// Called when another broker's clock is far behind this broker's. Groups that were last used while the other
-    /// broker was their coordinator then look older than they are.
+    /// Called when another broker's clock is far behind this broker's. If that broker was a group's coordinator when
+    /// the group was last used, the group then looks older than it is.
     pub fn on_peer_behind(&mut self, now: Now, settings: &GroupSettings) {
         self.trusted_from_ms =
             self.trusted_from_ms.max(monotonic_ms(now) + settings.offsets_retention_ms);

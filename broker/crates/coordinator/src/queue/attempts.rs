@@ -1,7 +1,8 @@
 //! The delivery state of records that have been leased at least once and are not finished.
 //!
-//! Offsets are grouped into words of 64, each represented by an index and a bitmask. Records in the same word with
-//! equal states share one entry, so a million records waiting for retries after an outage take about 3 MB.
+//! Offsets are grouped into words of 64, each represented by an index and a bitmask. Records share one entry if they
+//! are in the same word and have equal states. If an outage leaves a million records waiting for retries, they use
+//! about 3 MB.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -11,7 +12,7 @@ use corelog_protocol::ids::Offset;
 
 use super::record::{Attempt, AttemptWord, Stage};
 
-/// Estimated heap bytes per entry, including its entry in the retry schedule.
+/// Estimated heap bytes per entry, including the matching item in the retry schedule.
 const ENTRY_BYTES: usize = 200;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -91,12 +92,13 @@ impl Attempts {
         }
     }
 
-    /// The bits of a word whose offsets have an attempt.
+    /// A bitmask of the offsets in this word that have an attempt.
     pub fn bits(&self, index: u64) -> u64 {
         self.words.get(&index).into_iter().flatten().fold(0, |bits, entry| bits | entry.bits)
     }
 
-    /// The first offset at or after `from` that has no attempt, or the start of the next word if there is none.
+    /// The first offset at or after `from` that has no attempt. If the word has no such offset, returns the start of
+    /// the next word.
     pub fn skip_within_word(&self, from: Offset) -> Offset {
         from.advance((self.bits(from.0 / WORD) >> (from.0 % WORD)).trailing_ones().into())
     }

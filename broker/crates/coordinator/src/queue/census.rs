@@ -1,7 +1,8 @@
-//! The census counts the records whose first delivery is not due yet, for a queue's status.
+//! The census counts the records whose first delivery is not due yet. A queue's status shows this count.
 //!
 //! Delays are stored only in the records themselves. The census counts the records that the queue reads for delivery
-//! anyway. While an operator or a metric is asking for the status, it also reads through the rest of the backlog once.
+//! anyway. While an operator or a metric is asking for the status, the census also reads through the rest of the
+//! backlog once.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,8 +17,8 @@ use super::progress::Progress;
 pub struct Census {
     /// The first offset that is not counted yet.
     head: Offset,
-    /// The delayed records by due time. To limit the number of entries, times are rounded down, and more coarsely for
-    /// longer delays: each doubling of the delay adds about 64 distinct values.
+    /// The delayed records by due time. To limit the number of entries, times are rounded down. The rounding is coarser
+    /// for longer delays: each doubling of the delay adds about 64 distinct values.
     delayed: BTreeMap<Wall, Bucket>,
 }
 

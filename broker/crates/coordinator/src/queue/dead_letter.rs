@@ -16,9 +16,9 @@ pub struct DeadLetter<'a> {
 }
 
 impl DeadLetter<'_> {
-    /// Builds a single-record batch. A copy larger than `plain_bytes_max` is compressed. If it still exceeds
-    /// `bytes_max`, the contents are dropped and the dead letter only identifies its origin. The same happens for a
-    /// record that was too large for its queue.
+    /// Builds a single-record batch. A copy larger than `plain_bytes_max` is compressed. If the compressed copy still
+    /// exceeds `bytes_max`, the contents are dropped and the dead letter only identifies the original record. The same
+    /// happens for a record that was too large for its queue.
     pub fn batch(
         &self,
         topic: &str,

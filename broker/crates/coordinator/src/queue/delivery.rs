@@ -1,4 +1,4 @@
-//! The lease lifecycle, and which ways of ending a lease count against a record's delivery limit.
+//! The lease lifecycle. How a lease ends determines whether the delivery counts against the record's delivery limit.
 //!
 //! A lease belongs to its worker, not to the leader: it is stored in the journal, and the next leader honors it. A
 //! detached lease has no worker, and ends only with an acknowledgment or at its deadline.
@@ -12,10 +12,10 @@
 //! | the same, in the last delivery of an isolated record | yes | rejected |
 //! | a return, a lost reply or an operator | no | retried immediately |
 //!
-//! A worker that dies may hold many records, and at most one of them killed it. Suspect records are therefore isolated,
-//! which means that a worker gets only one of them at a time, and a death dead-letters only an isolated record. A death
-//! during a record's first delivery does not isolate it unless the limit is 1, because most deaths are restarts of the
-//! worker's host, after which its records should run concurrently again.
+//! A worker that dies may hold many records, but at most one of them caused the death. Suspect records are therefore
+//! isolated: a worker receives only one of them at a time. A record is dead-lettered after a worker's death only if it
+//! was isolated. If a worker dies during a record's first delivery, the record is isolated only if the limit is 1. Most
+//! deaths are restarts of the worker's host, and the records should run concurrently again afterwards.
 
 use std::ops::Range;
 
@@ -57,7 +57,7 @@ pub struct Grant {
 /// The acknowledgments that were rejected because their lease had ended.
 #[derive(Debug, Default)]
 pub struct Refused {
-    /// The positions of the rejected acknowledgments among all offsets in the request.
+    /// The positions of the rejected acknowledgments, counted across all offsets in the request.
     pub positions: Vec<u32>,
     pub causes: Vec<LeaseEnd>,
 }
@@ -79,7 +79,7 @@ impl Queue {
         }
     }
 
-    /// Whether a worker without an isolated record would get records.
+    /// Whether records are available to a worker that holds no isolated record.
     pub fn availability(&self, cx: &Context<'_>) -> Availability {
         self.availability_for(cx, Fetcher::default())
     }
@@ -157,7 +157,7 @@ impl Queue {
         }
     }
 
-    /// Leases records. The lease does not expire before [`Self::on_delivered`].
+    /// Leases records. The lease cannot expire until [`Self::on_delivered`] has been called.
     pub fn lease(
         &mut self,
         cx: &mut Context<'_>,
@@ -212,7 +212,7 @@ impl Queue {
         Grant { id, length_ms, is_isolated, records }
     }
 
-    /// Called when the reply with this grant is sent, which starts the lease timer.
+    /// Called when the reply that carries this grant is sent. Starts the lease timer.
     pub fn on_delivered(&mut self, now: Monotonic, grant: &Grant) {
         let divisor = if is_planted(Bug::LeaseEndsEarly) { 2 } else { 1 };
         let deadline = now + Nanos::from_millis((grant.length_ms / divisor).into());
@@ -234,7 +234,7 @@ impl Queue {
         self.write_attempts(journal, &returned, None);
     }
 
-    /// Ends the leases from fetches whose replies the worker never received.
+    /// Ends the leases that were granted in replies that the worker never received.
     pub fn on_replies_lost(&mut self, cx: &mut Context<'_>, worker: u64, fetches: Range<u64>) {
         let lost = self.leases.held_by(worker, fetches);
         let returned: Changes =
@@ -298,8 +298,8 @@ impl Queue {
             self.roster.on_accepted(worker);
         }
 
-        // A refused acknowledgment or a renewal may write no journal record, so nothing would stop a deposed leader
-        // from replying. The barrier makes the reply wait for a commit.
+        // A refused acknowledgment or a renewal may write no journal record, so without a barrier nothing would stop a
+        // deposed leader from replying. The barrier makes the reply wait for a commit.
         if !refused.positions.is_empty() || acks.iter().any(|ack| !ack.action.is_final()) {
             cx.write_barrier();
         }
@@ -358,7 +358,7 @@ impl Queue {
         self.write_attempts(cx.journal, &expired, Some(LeaseEnd::Expired));
     }
 
-    /// Ends the leases of a worker that has not come back after its connection closed.
+    /// Ends the leases of a worker that did not reconnect after its connection closed.
     pub fn on_worker_gone(&mut self, cx: &mut Context<'_>, worker: u64) {
         self.roster.on_gone(worker);
         let abandoned = |offset| (offset, self.abandoned(cx.now.wall, offset, "the worker died"));
@@ -376,7 +376,8 @@ impl Queue {
         self.leases.prolong(time);
     }
 
-    /// Makes the leased and retrying records in a range due now, on behalf of an operator. Returns how many there were.
+    /// On behalf of an operator, makes a range's leased and retrying records due immediately. Returns the number of
+    /// such records.
     pub(super) fn release_now(&mut self, cx: &mut Context<'_>, offsets: Range<Offset>) -> u64 {
         let now = cx.now.wall;
         let mut leased = Changes::new();
@@ -424,7 +425,7 @@ impl Queue {
         Attempt { deliveries: self.progress.deliveries(offset), stage: Stage::Rejecting { reason } }
     }
 
-    /// The state of a record after its worker has reported a failure. A delay of 0 means the queue's backoff.
+    /// The state of a record after its worker has reported a failure. If the delay is 0, the queue's backoff applies.
     fn released(&self, now: Wall, offset: Offset, ack: &QueueAck) -> Attempt {
         if self.is_last_delivery(offset) {
             let cause =
@@ -449,7 +450,7 @@ impl Queue {
         } else if was_isolated || is_detached {
             self.rejected(offset, limit_reached(cause))
         } else {
-            // Another of the worker's records may be to blame, so this one repeats its last delivery in isolation.
+            // Another of the worker's records may be to blame, so repeat this record's last delivery in isolation.
             Attempt { deliveries: deliveries - 1, stage: Stage::Isolated }
         }
     }
@@ -463,8 +464,8 @@ impl Queue {
         self.settings().backoff_ms.saturating_mul(factor).min(self.settings().backoff_ms_max)
     }
 
-    /// Stores the new states of leased records, and ends their leases unless they stay held. `revoked` gives the cause
-    /// if the worker did not give up the records itself.
+    /// Stores the new states of leased records, and ends their leases unless the records stay held. If the worker did
+    /// not give up the records voluntarily, `revoked` states the cause.
     pub(super) fn write_attempts(
         &mut self,
         journal: &mut Journal,
@@ -487,8 +488,8 @@ impl Queue {
     }
 }
 
-/// The stage of a record that is due after a delay. A long delay is extended by up to a 64th, so that records that fail
-/// at about the same time have equal states.
+/// The stage of a record that is due after a delay. A long delay is extended by up to 1/64, so that records have equal
+/// states if they fail at about the same time.
 fn retry(now: Wall, delay_ms: u32) -> Stage {
     let unit_ms = precision_ms(delay_ms.into());
     let delay_ms = delay_ms.saturating_add(unit_ms as u32 - 1);

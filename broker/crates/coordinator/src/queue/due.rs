@@ -6,8 +6,8 @@ use corelog_protocol::batch::Record;
 use corelog_protocol::ids::Offset;
 use corelog_protocol::message::queue_headers::{DELAY_MS, NOT_BEFORE_MS, millis};
 
-/// The tolerated clock error. A stored time that is more than this far in the future is not trusted, and if the clock
-/// steps back by more than this, the step counts as a jump.
+/// The tolerated clock error. A stored time that is more than this far in the future is not trusted. If the clock steps
+/// back by more than this, the step counts as a jump.
 const DRIFT_MS_MAX: i64 = 2_000;
 
 /// The maximum distance of a due time from 1970 in either direction, about 285,000 years. The limit leaves enough bits
@@ -21,8 +21,8 @@ pub struct Rank {
     pub offset: Offset,
 }
 
-/// The wall clock as a queue sees it. If the clock was once set too far ahead, times stored during that period are in
-/// the future. This type corrects those times, so that the error does not delay records.
+/// The wall clock as a queue sees it. If the clock was once set too far ahead, the times that were stored during that
+/// period now lie in the future. This type corrects those times, so that the error does not delay records.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     /// When the queue was loaded or the clock last jumped back. Used in place of stored times that are in the future.
@@ -77,7 +77,7 @@ pub fn later(time: Wall, ms: i64) -> Wall {
 }
 
 /// The unit to which a wait may be rounded so that several records share one entry. The unit is a power of two, and at
-/// most a 64th of the wait.
+/// most 1/64 of the wait.
 pub fn precision_ms(wait_ms: u64) -> i64 {
     1 << (wait_ms / 64).max(1).ilog2()
 }

@@ -1,5 +1,5 @@
-//! An index of the due times of records that a queue has read but not kept in memory, because they will be delivered
-//! after the records in the queue's window.
+//! An index of due times for records that a queue has read but dropped from memory. The queue drops these records
+//! because they will be delivered later than the records in its window.
 //!
 //! Each record takes 24 bytes. Offsets are grouped into zones of 1,024, each with its own sorted list, and a tree holds
 //! the first record of each list. This makes lookups fast both by rank and by offset.
@@ -45,7 +45,8 @@ struct Zone {
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
-    /// The due time and the slot, which is the record's offset within its zone. Sorts in rank order.
+    /// Packs the due time together with the slot, which is the record's offset within its zone. Keys sort in rank
+    /// order.
     key: i64,
     contents: Contents,
 }
@@ -55,7 +56,7 @@ const _: () = assert!(size_of::<Entry>() == 24, "a million records must fit into
 #[derive(Clone, Copy, Debug)]
 enum Contents {
     At(Place),
-    /// The record can only be read with its batch.
+    /// The record can be read only by reading its whole batch.
     InBatch {
         heap_bytes: u32,
     },
@@ -80,7 +81,7 @@ impl Entry {
     }
 }
 
-/// Returns the start of an offset's zone, and its slot there.
+/// Returns the start of an offset's zone, and the offset's slot within that zone.
 fn zone_of(offset: Offset) -> (Offset, u16) {
     let slot = offset.0 % ZONE_OFFSETS;
     (Offset(offset.0 - slot), slot as u16)
@@ -143,8 +144,8 @@ impl DueIndex {
             let slot_of = |offset: Offset| (offset.clamp(start, next).0 - start.0) as u16;
             let slots = slot_of(offsets.start)..slot_of(offsets.end);
 
-            // Check the slots first, because this runs for every accepted record, and accepted records were removed
-            // from the index long ago.
+            // Check the slots first. This code runs for every accepted record, and such records were removed from the
+            // index long ago.
             if slots.clone().any(|slot| zone.has(slot)) {
                 let part = self.change_zone(start, |zone| zone.extract(slots));
                 extracted.change_zone(start, |zone| *zone = part);

@@ -1,5 +1,5 @@
-//! The records whose most recent delivery failed. Each is waiting to be retried or dead-lettered, and is reread from
-//! the log when that time comes.
+//! The records whose most recent delivery failed. Each record is waiting to be retried or dead-lettered, and is reread
+//! from the log when that time comes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +24,8 @@ pub struct Failed {
     loaded_bytes: usize,
     /// The offsets below this one cannot be read now.
     reachable_start: Offset,
-    /// Bitmasks of the retries and isolated records below `reachable_start`, keyed by word index. They are in no other
-    /// list, so they do not hold up other records.
+    /// Bitmasks of the retrying and isolated records that are below `reachable_start`, keyed by word index. These
+    /// records are in no other list, so they do not hold up other records.
     unreachable: BTreeMap<u64, u64>,
 }
 
@@ -34,8 +34,8 @@ impl Failed {
         Self { reachable_start, ..Self::default() }
     }
 
-    /// Adds the records in one 64-offset word to the list for their stage. Does nothing unless the stage means that
-    /// their delivery failed.
+    /// Adds the records in one 64-offset word to the list for their stage. Does nothing unless the stage indicates a
+    /// failed delivery.
     pub fn schedule(&mut self, clock: &Clock, index: u64, mut bits: u64, stage: &Stage) {
         let unreachable = bits & mask(index, &(Offset(0)..self.reachable_start));
         if unreachable != 0 && matches!(stage, Stage::Released { .. } | Stage::Isolated) {
@@ -100,7 +100,7 @@ impl Failed {
         [retry, self.first_isolated(), self.next_rejecting()]
     }
 
-    /// The lowest offset whose contents are needed now, and are not loaded.
+    /// The lowest offset whose contents are needed now but are not loaded yet.
     pub fn next_read(&self, now: Wall) -> Option<Offset> {
         let [retry, isolated, rejecting] = self.heads();
         let retry = retry.filter(|_| self.next_due() <= Some(now));
@@ -110,7 +110,8 @@ impl Failed {
             .min()
     }
 
-    /// Caches a record that a read has come across. The first record of each list may evict other records.
+    /// Caches a record that a read has come across. If the record is the first of a list, other records may be evicted
+    /// to make space for it.
     pub fn offer(&mut self, offset: Offset, bytes_max: usize, copy: impl FnOnce() -> QueueRecord) {
         if self.loaded.contains_key(&offset) {
             return;

@@ -1,4 +1,4 @@
-//! The read head: how far a queue has got in its first read of the partition.
+//! The read head: how far a queue has advanced in its first read of the partition.
 //!
 //! The head usually moves forward. While the bucket is slow, the queue reads the records on local disk first and
 //! returns to the older ones later:
@@ -16,8 +16,8 @@ use corelog_protocol::ids::Offset;
 
 use super::due::Rank;
 
-/// The head moves back by at most this many offsets for one record, because all of those offsets must then be read
-/// again.
+/// The head moves back by at most this many offsets to return to a record, because every offset that it moves back over
+/// must be read again.
 const STEP_BACK_MAX: u64 = 64;
 
 #[derive(Debug, Default)]
@@ -27,7 +27,7 @@ pub struct Head {
     next: Offset,
     /// The offsets that were read before `start` last changed.
     passed: OffsetSet,
-    /// A lower bound on the due times from `next` on, or `None` if unknown.
+    /// A lower bound on the due times of the records at or after `next`, or `None` if unknown.
     time: Option<Wall>,
 }
 
@@ -37,8 +37,8 @@ impl Head {
         self.next
     }
 
-    /// Whether a record with this rank is guaranteed to be delivered before every unread record, from [`Self::next`]
-    /// on.
+    /// Whether a record with this rank is guaranteed to be delivered before every unread record at or after
+    /// [`Self::next`].
     pub fn is_before_unread(&self, rank: Rank) -> bool {
         self.time.is_some_and(|due| rank < Rank { due, offset: self.next })
     }
@@ -63,8 +63,8 @@ impl Head {
         }
     }
 
-    /// Moves the head back to a record, so that the record counts as unread again. This is done only if the record is
-    /// close to the head and is due before all unread ones. Returns whether the head moved.
+    /// Moves the head back to a record, so that the record counts as unread again. The head moves only if the record is
+    /// close to it and is due before all unread records. Returns whether the head moved.
     pub fn step_back_to(&mut self, rank: Rank) -> bool {
         let Rank { due, offset } = rank;
         let is_near =

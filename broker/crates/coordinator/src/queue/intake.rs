@@ -15,8 +15,9 @@ use super::record::{Attempt, Outcome, Stage, push_range};
 use super::{Context, Oversized, Queue, copy, is_foreign};
 
 impl Queue {
-    /// Processes a valid, uncompressed batch whose offsets begin at `base`. The log has no other records in `covered`.
-    /// `position` is the segment position of the batch's first record, if the batch is stored uncompressed.
+    /// Processes a valid, uncompressed batch whose offsets begin at `base`. The batch's records are the only ones that
+    /// the log has in `covered`. If the batch is stored uncompressed, `position` is the position of its first record in
+    /// the segment.
     pub fn on_batch(
         &mut self,
         cx: &mut Context<'_>,
@@ -47,8 +48,8 @@ impl Queue {
                 continue;
             }
 
-            // Check the space for each record, because each may add a key or a due time, and a single batch could
-            // otherwise exceed the state's limit.
+            // Check for space before each record. Each record may add a key or a due time, so a single batch could
+            // otherwise push the state over its limit.
             if self.is_index_full(cx) || self.settings().order_by_key && !self.has_room(cx) {
                 self.window.stop_head();
             }
@@ -93,8 +94,8 @@ impl Queue {
         self.window.on_extent(from, extent, cx.now.wall);
     }
 
-    /// Like [`Self::on_batch`], but for a marker, an aborted batch or an empty batch at `base`. Its offsets are not
-    /// jobs.
+    /// Like [`Self::on_batch`], but for a marker, an aborted batch or an empty batch at `base`. The offsets of such a
+    /// batch are not jobs.
     pub fn on_void_batch(
         &mut self,
         cx: &mut Context<'_>,
@@ -139,7 +140,7 @@ impl Queue {
     }
 }
 
-/// The records of a batch, each with the span of its encoding in [`BatchView::record_bytes`].
+/// The records of a batch, each with the byte range that it occupies in [`BatchView::record_bytes`].
 fn records_with_spans<'a>(
     batch: &BatchView<'a>,
 ) -> impl Iterator<Item = (batch::Record<'a>, Range<usize>)> {

@@ -2,7 +2,7 @@
 //!
 //! A key's later records are blocked. They are cached while there is space, and otherwise skipped: they stay in the
 //! log, and the key only remembers the offset at which skipping began. A key therefore costs one entry however many
-//! records it has, and the queue can keep reading past them.
+//! records it has, and the queue can keep reading past those records.
 //!
 //! ```text
 //! offsets of one key    3       5  8        12  13 … 40,000
@@ -10,8 +10,8 @@
 //! ```
 //!
 //! When only skipped records are left, the key is starved, and the queue rescans the log from the remembered offset in
-//! a series of contiguous reads. One scan can refill many keys. It *follows* a key, and may refill it, if it started
-//! early enough to see the key's first skipped record.
+//! a series of contiguous reads. One scan can refill many keys. A scan *follows* a key if the scan started early enough
+//! to see the key's first skipped record. It may refill only the keys that it follows.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,7 +26,7 @@ use super::window::WaitingRecord;
 /// Estimated heap bytes for a key without cached records: 56 bytes in `keys` and 16 in another tree, assuming half-full
 /// nodes.
 const KEY_BYTES: usize = 2 * (size_of::<(Hash, Key)>() + size_of::<(Offset, Hash)>());
-/// Estimated heap bytes for a key's list of cached records, which counts toward the cache.
+/// Estimated heap bytes for a key's list of cached records. These bytes count toward the cache limit.
 const LIST_BYTES: usize = 2 * size_of::<(Hash, VecDeque<WaitingRecord>)>();
 /// A key counts as busy once it has this many cached records. Busy keys share half of the cache, which leaves space for
 /// quiet keys.
@@ -45,7 +45,7 @@ pub fn hash_of(key: &[u8]) -> Hash {
 pub struct Keys {
     /// The keys that have unfinished records, as far as the queue has read.
     keys: BTreeMap<Hash, Key>,
-    /// The key of each [`Key::first`].
+    /// Maps each [`Key::first`] offset to its key.
     firsts: BTreeMap<Offset, Hash>,
     /// The starved keys, by [`Skipped::from`].
     starved: BTreeSet<(Offset, Hash)>,
@@ -67,7 +67,7 @@ struct Key {
 
 #[derive(Clone, Copy, Debug)]
 struct Skipped {
-    /// A lower bound on the offset of the key's next record after the cached ones.
+    /// A lower bound on the offset of the key's first skipped record, which comes after the cached records.
     from: Offset,
     /// The number of a scan that may already have passed `from`. That scan cannot refill this key, because it could
     /// miss the key's next record.
@@ -86,7 +86,7 @@ impl Scan {
         !has_missed && self.offsets.start <= skipped.from
     }
 
-    /// Returns the state for a key whose records are skipped, and left in the log, from this offset on.
+    /// Returns the state for a key whose records stay in the log from this offset on, instead of being cached.
     fn skip(&self, from: Offset) -> Skipped {
         Skipped { from, missed_by: Some(self.number) }
     }
@@ -136,8 +136,8 @@ impl Keys {
             }
         };
 
-        // Scans reread parts of the log, so this record may be one that was seen before, or one that comes after
-        // skipped records. Add it to its key only if it is certain to be the key's next unfinished record.
+        // Scans reread parts of the log, so this record may have been seen before, or it may come after skipped
+        // records. Add the record to its key only if it is definitely the key's next unfinished record.
         let is_next = match key.skipped {
             Some(skipped) => skipped.from <= offset && self.scan.follows(skipped),
             None => key.last < offset,
@@ -157,7 +157,7 @@ impl Keys {
             return true;
         }
 
-        // The record is blocked. If the cache is full it stays in the log, and a later scan finds it.
+        // The record is blocked. If the cache is full, the record stays in the log, and a later scan finds it.
         let cached_count = self.cached.get(&hash).map_or(0, VecDeque::len);
         let list_bytes = if cached_count == 0 { LIST_BYTES } else { 0 };
         let is_busy = cached_count >= BUSY_KEY_RECORDS;
@@ -211,13 +211,13 @@ impl Keys {
         Some(next)
     }
 
-    /// The offset from which a starved key needs the log to be read. Keys that need an offset below `start` have to
-    /// wait.
+    /// The offset at which a read must start in order to refill a starved key. Keys that need an offset below `start`
+    /// have to wait.
     pub fn next_read(&mut self, progress: &Progress, start: Offset) -> Option<Offset> {
         while let Some(&(from, hash)) = self.starved.range((start, Hash::MIN)..).next() {
             let key = self.keys.get_mut(&hash)?;
-            // If the current scan follows this key and the key is still starved, the range scanned so far has no record
-            // for it. The search can then continue at the end of that range.
+            // If the current scan follows this key and the key is still starved, the range scanned so far contains none
+            // of the key's records. The search can then continue at the end of that range.
             let is_followed = self.scan.follows(key.skipped?);
             let searched_end = if is_followed { from.max(self.scan.offsets.end) } else { from };
             let next = progress.finished.next_missing(searched_end);

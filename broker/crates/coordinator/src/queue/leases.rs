@@ -25,8 +25,8 @@ pub struct Leases {
 #[derive(Debug)]
 struct Running {
     lease: Lease,
-    /// The lease's deadline. It is `None` while the reply is waiting for its commit, because a slow disk must not use
-    /// up the worker's time.
+    /// The lease's deadline. It is `None` while the reply is waiting for the lease to be committed, because a slow disk
+    /// must not use up the worker's time.
     deadline: Option<Monotonic>,
 }
 
@@ -78,7 +78,7 @@ impl Leases {
         assert!(earlier.is_none(), "I17: a lease has one holder");
     }
 
-    /// The lease on a record, if it has this id.
+    /// The lease on a record, if the lease has this id.
     pub fn get(&self, offset: Offset, id: u64) -> Option<Lease> {
         let lease = self.held.get(&offset)?.lease;
         (lease.id == id).then_some(lease)
@@ -112,7 +112,7 @@ impl Leases {
         invariant!(self.expiries.len() <= self.held.len(), "a lease has one deadline");
     }
 
-    /// Postpones all deadlines by this time.
+    /// Postpones all deadlines by the given duration.
     pub fn prolong(&mut self, time: Nanos) {
         self.expiries.clear();
         for (&offset, running) in &mut self.held {

@@ -1,8 +1,8 @@
 //! The records for which the window has reserved space but whose contents are still in the log.
 //!
-//! They are read in log order, not by due time, so one read serves all the records in a batch, and nearby records share
-//! pages of the log's index. The exception is reads from the bucket, which are so slow that they start with the most
-//! urgent record.
+//! These records are read in log order instead of by due time, so that one read serves all the records in a batch, and
+//! nearby records share pages of the log's index. Reads from the bucket are an exception: because they are slow, they
+//! start with the most urgent record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -14,7 +14,8 @@ use super::due_index::Indexed;
 use super::{READ_BYTES_MAX, WantedRead};
 
 /// A read is extended to the next requested record if that record is at most this far away. This wastes little, because
-/// a separate read would have to start at an index entry, which is about the same distance before the record.
+/// a separate read would have to start at an index entry, and that entry precedes the record by about the same
+/// distance.
 const SKIP_BYTES_MAX: usize = 32 << 10;
 
 /// The same limit as `SKIP_BYTES_MAX`, but for records whose exact position in the segment is known. It is smaller
@@ -22,7 +23,7 @@ const SKIP_BYTES_MAX: usize = 32 << 10;
 const EXTENT_SKIP_BYTES_MAX: usize = 4 << 10;
 
 /// With more than this many requested records, reads of exact positions also use the larger `SKIP_BYTES_MAX`. A queue
-/// issues one read at a time, so reading so many records individually would take seconds and deliver them late.
+/// issues one read at a time, so reading so many records individually would take seconds and delay their delivery.
 const EXACT_READS_MAX: usize = 8_192;
 
 #[derive(Debug, Default)]
@@ -30,7 +31,7 @@ pub struct Loads {
     wanted: BTreeMap<Offset, Indexed>,
     ranks: BTreeSet<Rank>,
     /// The offset of the latest read. Reads sweep upward through the log, so requested records below this offset wait
-    /// until those above it are loaded.
+    /// until the records above it are loaded.
     position: Offset,
 }
 
@@ -58,7 +59,7 @@ impl Loads {
         let mut end = from;
         let mut bytes = 0;
         for (offset, record) in self.wanted.range(from..) {
-            // Assume that the records in between are the same size as the one that follows them.
+            // Assume that each skipped record is the same size as the next requested record.
             let skip_bytes = record.bytes.saturating_mul((offset.0 - end.0) as usize);
             if skip_bytes > SKIP_BYTES_MAX || bytes >= READ_BYTES_MAX {
                 break;
@@ -69,7 +70,7 @@ impl Loads {
         Some(WantedRead { from, bytes, extent: self.extent_from(from) })
     }
 
-    /// The segment byte range that covers this record and the requested records that follow closely.
+    /// The byte range in the segment that covers this record and any requested records that come shortly after it.
     fn extent_from(&self, from: Offset) -> Option<Range<u32>> {
         let is_crowded = self.wanted.len() > EXACT_READS_MAX;
         let skip_bytes_max = if is_crowded { SKIP_BYTES_MAX } else { EXTENT_SKIP_BYTES_MAX };

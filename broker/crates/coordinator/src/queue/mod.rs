@@ -8,11 +8,11 @@
 //! ```
 //!
 //! A [`Queue`] knows nothing about logs or connections. The shard reads the batches that the queue asks for, appends
-//! its [`Journal`], and holds each reply until the journal records that the reply depends on are committed.
+//! its [`Journal`], and sends each reply only after committing the journal records that the reply depends on.
 //!
-//! The records that are next for their first delivery are cached in a window, ordered by due time and then by offset. A
-//! worker acknowledges a leased record with one of the actions accept, release, reject, return, renew or detach. Once a
-//! record is accepted, rejected, canceled, expired or unreadable, it is finished and is never delivered again.
+//! A window caches the records that are next in line for their first delivery, ordered by due time and then by offset.
+//! A worker acknowledges a leased record with one of these actions: accept, release, reject, return, renew or detach.
+//! Once a record is accepted, rejected, canceled, expired or unreadable, it is finished and is never delivered again.
 //!
 //! | To read about | see |
 //! | --- | --- |
@@ -82,9 +82,9 @@ const STATE_BYTES_MIN: usize = 8 << 10;
 /// A queue that is out of memory may still have this many records in delivery, because only deliveries can shrink its
 /// state.
 const ATTEMPTS_MIN: u64 = 16;
-/// The window size for a queue that has no workers but whose status is being requested.
+/// The window size for a queue that has no workers and is read only to report its status.
 const OBSERVED_WINDOW_BYTES: usize = 64 << 10;
-/// Canceling or expiring a longer range than this restarts the count of delayed records.
+/// If a canceled or expired range has more offsets than this, the count of delayed records restarts.
 const UNCOUNTED_OFFSETS_MAX: u64 = 1_024;
 /// The maximum size of one read of a queue's records.
 pub const READ_BYTES_MAX: usize = 256 << 10;
@@ -97,7 +97,7 @@ pub type Journal = crate::journal::Journal<Record>;
 pub struct Context<'a> {
     pub now: Now,
     pub partition: PartitionId,
-    /// The offsets from the partition's log start to its high watermark.
+    /// The offsets from the partition's log start offset to its high watermark.
     pub readable: Range<Offset>,
     pub budget: Budget,
     pub journal: &'a mut Journal,
@@ -123,9 +123,9 @@ impl Context<'_> {
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     pub window_bytes: usize,
-    /// A queue whose state exceeds this reads no new records and leases only a few.
+    /// If a queue's state exceeds this size, the queue reads no new records and leases only a few records.
     pub state_bytes: usize,
-    /// Larger records are never delivered, and get a dead letter without their contents.
+    /// Records larger than this are never delivered. They are dead-lettered without their contents.
     pub record_bytes: usize,
 }
 
@@ -135,7 +135,7 @@ pub struct Interest {
     pub has_workers: bool,
     /// Whether a worker is waiting for a record.
     pub has_idle_workers: bool,
-    /// Whether the queue's status, which includes due times, was requested.
+    /// Whether anyone has requested the queue's status, which includes due times.
     pub is_observed: bool,
 }
 
@@ -148,13 +148,13 @@ pub enum Availability {
     Empty,
 }
 
-/// A read of its partition that a queue is requesting.
+/// A queue's request to read from its partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WantedRead {
     pub from: Offset,
-    /// The approximate number of bytes from this read that the queue could keep in memory.
+    /// Approximately how many bytes the queue could keep in memory from this read.
     pub bytes: usize,
-    /// A byte range in the segment containing `from` that can be read instead of whole batches.
+    /// A byte range that can be read instead of whole batches. The range is in the segment that contains `from`.
     pub extent: Option<Range<u32>>,
 }
 
@@ -173,21 +173,23 @@ pub struct Queue {
     overridden: Option<Box<QueueSettings>>,
     window: Window,
     leases: Leases,
-    /// An index of the records in [`Stage::Staged`]. It may also contain records that an operator has canceled since.
+    /// An index of the records in [`Stage::Staged`]. It may also contain records that an operator has canceled after
+    /// they were staged.
     staged: BTreeSet<(ProducerId, Offset)>,
     failed: Failed,
     roster: Roster,
     census: Census,
     clock: Clock,
     interest: Interest,
-    /// How much state the queue's account has space for.
+    /// The size of the state that the queue's account can pay for.
     state_bytes_max: usize,
     /// A full due-time index has stopped the read head, and the queue has not caught up since.
     has_overflowed: bool,
 }
 
 impl Queue {
-    /// Creates a queue that delivers the records from `start` on. `progress` is empty, or the finished offsets of a deleted queue.
+    /// Creates a queue that delivers the records from `start` on. `progress` either is empty or holds the finished
+    /// offsets of a deleted queue.
     pub fn create(
         cx: &mut Context<'_>,
         name: Arc<str>,
@@ -205,15 +207,15 @@ impl Queue {
         queue
     }
 
-    /// Keeps a newly created queue from waiting for records that the partition has already removed or marked for
-    /// removal.
+    /// Prevents a newly created queue from waiting for records that are already removed from the partition or marked
+    /// for removal.
     pub fn skip_removed(&mut self, journal: &mut Journal, removal: &Removal) {
         progress::finishing(&removal.gone())
             .into_iter()
             .for_each(|record| self.write(journal, record));
     }
 
-    /// Continues from replayed state, with the leases of earlier leaders.
+    /// Resumes from replayed state, which includes the leases that earlier leaders granted.
     pub fn resume(cx: &mut Context<'_>, name: Arc<str>, progress: Progress) -> Self {
         let (window, leases, failed, census, interest) = Default::default();
         let staged = staging::index_of(&progress.attempts);
@@ -257,7 +259,8 @@ impl Queue {
         }
     }
 
-    /// Lets the configs of the share group with the queue's name override the settings, until the next [`Self::configure`].
+    /// Overrides the settings with the configs of the share group that has the same name as the queue. The override
+    /// lasts until the next [`Self::configure`].
     pub fn override_settings(&mut self, configs: Option<&GroupConfigs>, topic: &str) {
         self.overridden =
             configs.map(|configs| Box::new(configs.applied_to(&self.progress.settings, topic)));
@@ -286,7 +289,7 @@ impl Queue {
     }
 
     /// Expires leases, drops records that retention has deleted, and resizes the window. Call this method first in each
-    /// step. A queue with no recent users and no pending dead letters empties its cache.
+    /// step. If the queue has no recent users and no pending dead letters, this method also empties its cache.
     pub fn refresh(&mut self, cx: &mut Context<'_>, interest: Interest) {
         self.interest = interest;
         if self.clock.observe(cx.now.wall) {
@@ -299,7 +302,7 @@ impl Queue {
         self.census.refresh(cx.now.wall, &self.progress);
 
         // Clear the overflow flag only once the queue has caught up. Each refill briefly frees space in the index, and
-        // if that cleared the flag, the overflow would never be reported.
+        // if a refill cleared the flag, the overflow would never be reported.
         let is_index_full = self.is_index_full(cx);
         let has_caught_up = self.window.unread_count(cx.readable.end) == 0
             || self.window.index_bytes() < self.state_limit(cx) / 4;
@@ -325,8 +328,8 @@ impl Queue {
     fn has_room(&self, cx: &Context<'_>) -> bool {
         let bytes = self.state_bytes() - self.progress.revocations.bytes() - self.census.bytes();
 
-        // The index can be over its limit, because the limit drops when the account's other queues grow. Do not count
-        // the excess: it would stop deliveries, and only deliveries can shrink the index.
+        // The index can be over its limit, because the limit drops when the account's other queues grow. Ignore the
+        // excess, because counting it would stop deliveries, and only deliveries can shrink the index.
         let surplus_bytes = self.window.index_bytes().saturating_sub(self.index_limit(cx));
         bytes - surplus_bytes <= self.state_limit(cx)
     }
@@ -335,8 +338,8 @@ impl Queue {
         self.window.index_bytes() > self.index_limit(cx)
     }
 
-    /// The index leaves a quarter of the state budget for leases and retries, so that a full index drains at full
-    /// speed.
+    /// The index's size limit leaves a quarter of the state budget for leases and retries, so that a full index can
+    /// drain at full speed.
     fn index_limit(&self, cx: &Context<'_>) -> usize {
         self.state_limit(cx) / 4 * 3
     }
@@ -368,7 +371,7 @@ impl Queue {
     /// delayed-record census last.
     ///
     /// `may_grow` is false if the shard has no memory for more records. In that case the window reads new records only
-    /// if it is already full, because each new record then replaces another and needs no extra memory.
+    /// when the window is already full. Each new record then replaces another, so no extra memory is needed.
     pub fn next_read(&mut self, cx: &Context<'_>, may_grow: bool) -> Option<WantedRead> {
         let Interest { has_workers, is_observed, .. } = self.interest;
         let bytes = self.window.bytes_max();
@@ -390,7 +393,7 @@ impl Queue {
                 .then_some(WantedRead::batches(from, bytes)))
     }
 
-    /// Caches the contents of a failed record. Such records may use a quarter of the window size in total.
+    /// Caches the contents of a failed record. Together, such records may use a quarter of the window size.
     fn keep_failed(&mut self, offset: Offset, copy: impl FnOnce() -> QueueRecord) {
         self.failed.offer(offset, self.window.bytes_max() / 4, copy);
     }
@@ -418,8 +421,8 @@ impl Queue {
         }
     }
 
-    /// Finishes rejected records for as long as `append` accepts their dead letters. The journal records follow the
-    /// dead letters in the lane, so a crash never leaves a finished record without its dead letter.
+    /// Finishes rejected records for as long as `append` accepts their dead letters. In the lane, the dead letters are
+    /// appended before the journal records, so a crash never leaves a finished record without its dead letter.
     pub fn finish_rejections(
         &mut self,
         cx: &mut Context<'_>,
@@ -485,7 +488,7 @@ impl Queue {
         }
     }
 
-    /// Takes records out of the census, while the window still knows their due times.
+    /// Removes records from the census. This must happen while the window still knows their due times.
     fn uncount(&mut self, offsets: &Range<Offset>) {
         let rank_of = |offset| Some(Rank { due: self.window.due_of(offset)?, offset });
         let ranks = (offsets.start.0..offsets.end.0).map(Offset).map(rank_of);
@@ -499,7 +502,8 @@ impl Queue {
         }
     }
 
-    /// Applies a record, and queues it for the log. Nothing else changes `progress`, so a replay gives the same state.
+    /// Applies a record, and queues it for the log. Nothing else changes `progress`, so a replay reproduces the same
+    /// state.
     fn write(&mut self, journal: &mut Journal, record: Record) {
         self.progress.apply(&record);
         journal.push(&self.name, record);
@@ -576,7 +580,7 @@ impl Queue {
         self.progress.bytes() + self.leases.bytes() + in_memory + 32 * self.staged.len()
     }
 
-    /// The bytes of state that the shard is charged for this queue.
+    /// The number of bytes that are charged to the shard for this queue's state.
     pub fn charged_bytes(&self) -> usize {
         self.state_bytes().max(STATE_BYTES_MIN)
     }

@@ -1,9 +1,9 @@
 //! Handles records larger than [`super::Budget::record_bytes`]. The queue cannot hold their contents, so it rejects
-//! them itself.
+//! such records without delivering them.
 //!
 //! Such a record enters the rejecting stage with [`Rejection::Oversized`]. Its dead letter contains only the origin and
-//! the reason, not the contents. The record is therefore finished as unreadable, so that a topic with the `queue`
-//! policy does not remove the original.
+//! the reason, not the contents. The record is therefore finished as unreadable, so that the original stays in the log
+//! even if the topic has the `queue` policy.
 
 use std::ops::Range;
 
@@ -48,7 +48,7 @@ impl Oversized {
 }
 
 impl Queue {
-    /// Like [`Self::on_batch`], for when the only record in `covered` is oversized.
+    /// Like [`Self::on_batch`], but for the case where `covered` contains a single, oversized record.
     pub fn on_oversized(
         &mut self,
         cx: &mut Context<'_>,
@@ -63,7 +63,7 @@ impl Queue {
         self.reject_oversized(cx, record);
     }
 
-    /// Keeps an oversized record's key blocked if the record is leased, which happens if an earlier leader had more
+    /// If an oversized record is leased, keeps its key blocked. Such a lease can exist if an earlier leader had more
     /// memory. Call this before the window sees later records.
     pub(super) fn hold_key_if_leased(&mut self, now: Wall, record: Oversized) {
         if let Some(key) = record.key

@@ -1,8 +1,8 @@
-//! The location of a delayed record in its segment. It lets a queue read the record without the rest of its batch,
-//! which may be a thousand times as large.
+//! The location of a delayed record in its segment. With this location, a queue can read the record alone instead of
+//! its whole batch, which may be a thousand times as large.
 //!
-//! The location is only a hint, because the cleaner and repairs move batches. It includes a checksum computed from a
-//! verified batch, so a reader can tell whether the bytes at the location are still those of the record.
+//! The location is only a hint, because batches move during cleaning and repairs. It includes a checksum that was
+//! computed from a verified batch, so a reader can tell whether the record is still there.
 
 use std::num::NonZeroU32;
 use std::ops::Range;
@@ -31,7 +31,7 @@ pub struct Extent {
 }
 
 impl Place {
-    /// Returns `None` if the record's timestamp is not within the 49 days before its due time.
+    /// Returns `None` unless the record's timestamp is within the 49 days before its due time.
     pub fn new(position: u32, encoded: &[u8], timestamp: i64, due: Wall) -> Option<Self> {
         Some(Self {
             position: NonZeroU32::new(position)?,

@@ -15,14 +15,15 @@ use super::record::{ATTEMPTS_MAX, Attempt, Outcome, RANGES_MAX, Record, Stage, T
 use super::removal::Removal;
 use super::revocations::Revocations;
 
-/// An offset that is neither finished nor attempted is waiting for its first delivery, and takes no memory here.
+/// An offset that is neither finished nor attempted is waiting for its first delivery, and uses no memory here.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
     pub(super) settings: QueueSettings,
     /// The subject that chose the settings.
     pub(super) owner: Subject,
     pub(super) finished: OffsetSet,
-    /// The finished records that the queue could not read. They must stay in the log: a broker with more memory can read some.
+    /// The records that count as finished because the queue could not read them. They must stay in the log, because a
+    /// broker with more memory can read some of them.
     pub(super) skipped: OffsetSet,
     pub(super) attempts: Attempts,
     pub(super) revocations: Revocations,
@@ -68,8 +69,8 @@ impl Progress {
             Record::FinishedWords { words } => {
                 for &(index, bits) in words {
                     self.finished.insert_word(index, bits);
-                    // A finished offset normally has no attempt left. It can have one if the journal record that
-                    // finished it was lost.
+                    // A finished offset normally has no attempt left. An attempt can remain if the journal record that
+                    // finished the offset was lost.
                     self.attempts.remove_word(index, bits);
                 }
             }
@@ -138,8 +139,8 @@ impl Progress {
             ],
         };
         records.extend(finishing(&self.finished));
-        // The records above have already marked these offsets as finished, so replaying the following ones does not add
-        // them to the totals again.
+        // The records above have already marked these offsets as finished, so replaying the records below does not add
+        // the offsets to the totals again.
         for chunk in self.skipped.ranges().chunks(RANGES_MAX) {
             records.push(Record::Finished { outcome: Outcome::Unreadable, ranges: chunk.into() });
         }
@@ -177,7 +178,7 @@ impl Progress {
     }
 }
 
-/// Returns the journal records that mark these offsets as finished without adding them to the totals.
+/// Returns journal records that mark these offsets as finished but leave the totals unchanged.
 pub(super) fn finishing(offsets: &OffsetSet) -> Vec<Record> {
     let runs: Vec<_> = offsets.runs().collect();
     let words: Vec<_> = offsets.words().collect();
@@ -190,7 +191,7 @@ pub(super) fn finishing(offsets: &OffsetSet) -> Vec<Record> {
 }
 
 impl Replay {
-    /// Applies a committed record of the queue with this name.
+    /// Applies a committed record to the queue with this name.
     pub fn apply(&mut self, name: &str, record: Record) {
         match record {
             Record::Finished { outcome: Outcome::Accepted, .. }

@@ -18,14 +18,15 @@ use crate::journal::JournalRecord;
 pub const RANGES_MAX: usize = 500;
 pub const ATTEMPTS_MAX: usize = 32;
 
-/// One change to a queue. Losing a record can cause redeliveries, but never finishes an offset.
+/// One change to a queue. Losing a record can cause redeliveries, but never causes an offset to count as finished.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Record {
     /// Creates the queue, or changes its settings.
     Settings(QueueSettings),
     /// Removes every trace of the queue.
     Forgotten,
-    /// A no-op for replies that have no other record. Its commit proves that this broker is still the leader.
+    /// A no-op that is written when a reply has no other record to wait for. Committing it proves that this broker is
+    /// still the leader.
     Barrier,
     Attempts {
         attempts: Vec<(Offset, Attempt)>,
@@ -40,7 +41,8 @@ pub enum Record {
     },
     /// The counts of finished records. Written in snapshots.
     Totals(Totals),
-    /// Like `Settings`, for a cluster with a cluster key. Dead letters are written with the permissions of the `owner`.
+    /// Like `Settings`, but for a cluster with a cluster key. Dead letters are written with the permissions of the
+    /// `owner`.
     OwnedSettings {
         settings: QueueSettings,
         owner: Subject,
@@ -50,12 +52,12 @@ pub enum Record {
         lease: Lease,
         ranges: Vec<Range<Offset>>,
     },
-    /// New states of records whose lease ended without an acknowledgment.
+    /// The new states of records whose leases ended without an acknowledgment.
     Revoked {
         cause: LeaseEnd,
         attempts: Vec<(Offset, Attempt)>,
     },
-    /// New states of many records. Equal states within a 64-offset word share one entry.
+    /// The new states of many records. Within a 64-offset word, records with equal states share one entry.
     AttemptWords {
         words: Vec<AttemptWord>,
     },
@@ -68,8 +70,8 @@ pub enum Record {
     Deleted,
     /// The number of canceled records. Written in snapshots.
     CanceledTotal(u64),
-    /// The jobs that may be removed from the partition. This record belongs to no particular queue. The log also reads
-    /// it, and recognizes it by its key and tag.
+    /// The jobs that may be removed from the partition. This record belongs to no particular queue. The log layer reads
+    /// this record too, and recognizes it by its key and tag.
     Removed(RemovedJobs),
 }
 
@@ -122,9 +124,10 @@ pub struct Lease {
     pub id: u64,
     /// `None` for a detached lease, which is not tied to a worker.
     pub worker: Option<u64>,
-    /// The number that the worker assigned to the fetch that got the lease.
+    /// The number that the worker assigned to the fetch in which this lease was granted.
     pub fetch: u64,
-    /// The longest duration that a leader has granted in one go. A new leader grants this duration again.
+    /// The longest duration that a leader has granted in a single grant or renewal. A new leader grants this duration
+    /// again.
     pub length_ms: u32,
     pub is_isolated: bool,
 }

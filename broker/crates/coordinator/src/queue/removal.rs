@@ -1,13 +1,14 @@
-//! Decides which records to remove from a partition whose topic has the `queue` policy, namely those that all its
-//! queues have finished.
+//! Decides which records to remove from a partition whose topic has the `queue` policy. A record is removed once all of
+//! the partition's queues have finished it.
 //!
 //! ```text
 //! offsets    0 1 2 3 │ 4 │ 5 6 7 │ 8 │ 9 10 │ 11 12
 //!           finished │ … │  hole │ … │ hole │ recent        4 and 8 are delayed
 //! ```
-//! The log start offset follows the first unfinished record, which costs next to nothing. However, a job that is due
-//! next month would pin all records after it. The runs of finished records between unfinished ones (holes) are
-//! therefore written to the journal, and the cleaner removes them the same way it removes superseded keys.
+//! The log start offset advances to the first unfinished record. Removing records this way costs almost nothing.
+//! However, a job that is due next month would pin all records after it. The journal therefore lists the holes, which
+//! are runs of finished records between unfinished ones. The cleaner removes the holes the same way it removes
+//! superseded keys.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -40,7 +41,7 @@ impl Removal {
     }
 
     /// Returns a new log start offset if all queues have advanced. Call this only when the journal has no backlog.
-    /// Otherwise the new log start offset could be committed without the journal records that mark the removed jobs as
+    /// Otherwise the new log start offset could be committed before the journal records that mark the removed jobs as
     /// finished.
     pub fn advance_log_start<'q>(
         &mut self,
@@ -90,8 +91,8 @@ impl Removal {
         }
 
         let first = finished.next_missing(Offset(0));
-        // To remove holes, the cleaner has to read the whole partition. Skip that if the holes are small compared with
-        // the records that stay, as when a few slow jobs precede a large backlog.
+        // To remove holes, the cleaner has to read the whole partition. Skip that work if the holes are small compared
+        // with the records that would remain, for example when a few slow jobs precede a large backlog.
         let holes = finished.count() - first.0;
         let kept = cx.readable.end.0.saturating_sub(finished.count());
         if !has_queue || holes == 0 || holes < kept / 2 {
@@ -133,7 +134,7 @@ impl Removal {
     }
 }
 
-/// The records that a queue has skipped as unreadable, and that no trim has removed since.
+/// The records that a queue has skipped as unreadable, except those that a trim has since removed.
 fn skipped_in_log(cx: &Context<'_>, queue: &Queue) -> impl Iterator<Item = Range<Offset>> + use<> {
     let log_start = cx.readable.start;
     queue.progress.skipped.ranges().into_iter().filter(move |range| range.end > log_start)

@@ -1,8 +1,8 @@
-//! The most recent leases that were revoked, meaning that they ended without an acknowledgment.
+//! The most recently revoked leases. A lease counts as revoked if it ended without an acknowledgment.
 //!
-//! A worker retries an acknowledgment whose reply was lost, and needs to learn whether the first try succeeded. There
-//! are too many acknowledgments to remember, but revocations are rare, so a lease that has ended and is not in this
-//! list must have been acknowledged.
+//! If the reply to an acknowledgment is lost, the worker retries and needs to learn whether the first try succeeded.
+//! There are too many acknowledgments to remember, so the queue remembers the rare revocations instead. If a lease has
+//! ended and is not in this list, it must have been acknowledged.
 
 use std::collections::BTreeMap;
 

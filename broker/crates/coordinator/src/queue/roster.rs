@@ -1,9 +1,10 @@
-//! Tracks the recent results of each of a queue's workers, so that a broken worker does not turn healthy records into
-//! dead letters.
+//! Tracks the recent results of each worker in a queue, so that a broken worker does not turn healthy records into dead
+//! letters.
 //!
-//! A broken worker fails within milliseconds while healthy workers are still busy, so it would get most records and all
-//! their retries. A single failure does not show whether the worker or the record is to blame, so the queue compares
-//! workers. A worker is outranked if another active worker has had fewer failures since it last accepted a record.
+//! A broken worker fails each record within milliseconds, while healthy workers are still busy, so the broken worker
+//! would receive most records and all their retries. A single failure does not show whether the worker or the record is
+//! to blame, so the queue compares workers. A worker is outranked if another active worker has fewer failures. Each
+//! worker's failures are counted from the last record that it accepted.
 //!
 //! - A retry waits briefly for a better worker, and a last delivery waits much longer.
 //! - A worker that fails several records in a row is paused after each additional failure.
@@ -22,16 +23,17 @@ use corelog_protocol::ids::Offset;
 use super::leases::Leases;
 use crate::group::ConnectionId;
 
-/// The most workers that are tracked, which bounds the memory and the search for a better worker. At the limit, a new
-/// worker replaces the worker that has been silent longest.
+/// The maximum number of tracked workers. It bounds both the memory usage and the search for a better worker. At the
+/// limit, a new worker replaces the worker that has been silent longest.
 const WORKERS_MAX: usize = 256;
 /// Estimated heap bytes per worker.
 const WORKER_BYTES: usize = 192;
 /// A worker without a lease counts as active for one lease time after its last fetch, but no longer than this.
 const SILENCE_MAX: Nanos = Nanos::from_secs(30);
 
-/// How long a worker that has just failed leaves a retry to idle workers, so that they can wake up and take it. Idle
-/// workers wait in anonymous watches, so the queue cannot tell whether they are healthier than the worker that failed.
+/// How long a retry is withheld from a worker that has just failed, so that idle workers can wake up and take the
+/// retry. Idle workers wait in anonymous watches, so the queue cannot tell whether they are healthier than the worker
+/// that failed.
 const IDLE_HEAD_START: Nanos = Nanos::from_millis(100);
 /// How long a retry waits for a better worker. This is short because a recovered worker needs a record to prove itself.
 const RETRY_HEAD_START: Nanos = Nanos::from_secs(2);
@@ -49,7 +51,7 @@ const BROKEN_FROM_PAUSES: u32 = 6;
 /// The health checks report a broken worker for this long after its last failure.
 const REPORTED_FOR: Nanos = Nanos::from_secs(60);
 
-/// The workers that have fetched from one queue over connections that are still open.
+/// The workers that have fetched from one queue and whose connections are still open.
 #[derive(Debug, Default)]
 pub struct Roster {
     workers: BTreeMap<u64, Worker>,
@@ -72,7 +74,7 @@ enum Standing {
     Failing(Streak),
 }
 
-/// The failures of a worker since it last accepted a record.
+/// A worker's failures since it last accepted a record.
 #[derive(Clone, Copy, Debug, Default)]
 struct Streak {
     deliveries: u32,
@@ -88,7 +90,7 @@ struct Streak {
     had_idle_workers: bool,
 }
 
-/// A delivery that ended without being accepted, and counts against its record.
+/// A delivery that ended without an acceptance and that counts against the record's delivery limit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Failure {
     pub offset: Offset,
@@ -104,8 +106,7 @@ pub(super) struct Allowance {
     pub records_max: u32,
     /// How long a retry must have been due before this worker may get it.
     pub retry_wait: Nanos,
-    /// The wait that applies instead of `retry_wait` to a record's last delivery. `None` if the worker is not
-    /// outranked.
+    /// Replaces `retry_wait` for a record's last delivery. `None` if the worker is not outranked.
     pub last_wait: Option<Nanos>,
 }
 
@@ -219,9 +220,9 @@ impl Roster {
             return Allowance::FULL;
         }
 
-        // A better worker that has not fetched recently may just be busy in another partition. If the fetching worker
-        // is broken, count the silent worker as active for much longer, because waiting is better than using a broken
-        // worker.
+        // A better worker that has not fetched recently may just be busy in another partition. If the worker that is
+        // fetching now is broken, count the silent worker as active for much longer, because waiting is better than
+        // using a broken worker.
         let is_broken = standing.if_broken().is_some();
         let silence_max = if is_broken { LAST_HEAD_START } else { lease_time.min(SILENCE_MAX) };
         let has_worker_better_than = |rank: u64| {
@@ -230,8 +231,8 @@ impl Roster {
         };
         let is_outranked = has_worker_better_than(standing.rank());
         let Standing::Failing(streak) = standing else {
-            // A new worker waits only briefly even for a last delivery, because the worker is probably healthy, and a
-            // waiting retry holds up all later retries.
+            // Even for a last delivery, a new worker waits only briefly. The worker is probably healthy, and a retry
+            // that waits holds up all later retries.
             let last_wait = is_outranked.then_some(RETRY_HEAD_START);
             return Allowance { last_wait, ..Allowance::FULL };
         };
@@ -250,8 +251,8 @@ impl Roster {
         } else if now < streak.paused_at + BACKOFF.first {
             0
         } else if has_worker_better_than(Standing::New.rank() + 1) {
-            // If another worker is healthy, the failing worker gets only a single record after each pause, to probe
-            // whether it has recovered.
+            // If another worker is healthy, the failing worker gets only a single record after each pause, as a test of
+            // whether that worker has recovered.
             u32::from(streak.paused_at + streak.pause <= now && !leases.is_holder(id))
         } else {
             u32::MAX

@@ -1,5 +1,5 @@
-//! Accepting records within a transaction. The transaction stages the acceptances, which replace the leases, and its
-//! outcome decides what happens to the records.
+//! Accepting records within a transaction. The staged acceptances replace the leases, and the transaction's outcome
+//! decides what happens to the records.
 //!
 //! A commit accepts the records. An abort counts like a lease expiry, so a job that always fails still becomes a dead
 //! letter.

@@ -79,7 +79,7 @@ impl Queue {
         self.census.head() < cx.readable.end || seeks_next
     }
 
-    /// Whether records that may be due are being held back because the state has no space to grow.
+    /// Whether the queue is holding back potentially due records because its state has no space to grow.
     pub fn is_out_of_memory(&self, cx: &Context<'_>) -> bool {
         let has_due = || self.window.earliest_due().is_some_and(|due| due <= cx.now.wall);
         let is_stalled = !self.has_room(cx)
@@ -93,7 +93,7 @@ impl Queue {
         self.window.unread_count(cx.readable.end)
     }
 
-    /// Number of records that retention, compaction or a trim has removed before they were finished.
+    /// The number of records that were removed by retention, compaction or a trim before they were finished.
     pub fn expired_total(&self) -> u64 {
         self.progress.totals.expired
     }

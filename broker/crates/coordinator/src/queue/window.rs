@@ -1,13 +1,14 @@
-//! The window holds the records that are next for their first delivery, in memory and ordered by due time.
+//! The window holds the records that are next in line for their first delivery. It keeps them in memory, ordered by due
+//! time.
 //!
-//! The window is a cache: a new leader rebuilds it from the log. For a record that is due later or does not fit, only
-//! the due time is kept, in the index. The record is reread shortly before it is due:
+//! The window is a cache: a new leader rebuilds it from the log. If a record is due later or does not fit in the
+//! window, only its due time is kept, and that time goes into the index. The record is reread shortly before it is due:
 //!
 //! ```text
 //! log ── head ──┬─────────────────────────────────────────▶ in the window, loaded ──▶ lease
 //!               └─▶ index ── refill ─▶ in the window, not loaded ── read ──▲
 //! ```
-//! With key ordering, only the first unfinished record of each key gets here; see `keys`.
+//! With key ordering, only the first unfinished record of each key enters the window; see `keys`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -34,9 +35,9 @@ const READ_AHEAD_BYTES: usize = 2 << 20;
 const HOLD_MS_MAX: i64 = 60_000;
 /// A refill may begin this long before its first record is due.
 const REFILL_LEAD_MS: i64 = 5_000;
-/// A due record on local disk waits this long for earlier records that must come from the bucket (I29).
+/// If earlier records must be read from the bucket, a due record on local disk waits this long for them (I29).
 const BUCKET_WAIT_MS_MAX: i64 = 1_000;
-/// A refill moves this many records before each read, which keeps its steps short.
+/// A refill moves at most this many records before each read, so that its steps stay short.
 const REFILL_RECORDS_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
@@ -94,9 +95,9 @@ impl Window {
             self.bytes_max -= bytes_max / 4;
         }
 
-        // When evicting records of a plain backlog, rewind the read head instead of adding the records to the index.
-        // Otherwise every idle queue would keep an index of its last window. This is not possible with key ordering,
-        // which relies on the head never moving back.
+        // When evicting records that belong to a plain backlog, rewind the read head instead of indexing them.
+        // Otherwise every idle queue would keep an index of its last window. Rewinding is not possible with key
+        // ordering, which requires that the head never move back.
         while self.keys.is_none()
             && let Some(last) = self.surplus()
             && self.head.step_back_to(last)
@@ -154,7 +155,7 @@ impl Window {
         }
     }
 
-    /// The read that the window needs next. `may_grow` is whether the shard has memory for more records.
+    /// The read that the window needs next. `may_grow` says whether the shard has memory for more records.
     pub fn next_read(
         &mut self,
         now: Wall,
@@ -172,8 +173,8 @@ impl Window {
         }
         self.refill(now);
 
-        // If an unread record could be the next one to deliver, advance the read head before loading anything. A record
-        // loaded now could not be delivered yet, and might even be evicted again.
+        // If an unread record could be the next one to deliver, advance the read head before loading anything. Any
+        // record that was loaded now could not be delivered yet, and might even be evicted again.
         let can_read_head = self.can_advance() && self.head.next() >= self.reachable_start;
         let is_head_urgent =
             can_read_head && self.first().is_none_or(|first| !self.head.is_before_unread(first));
@@ -198,7 +199,7 @@ impl Window {
 
     /// Reserves space in the window for the earliest records in the index.
     fn refill(&mut self, now: Wall) {
-        // Delay a refill until it can take many records, because one read can then load several of them.
+        // Delay a refill until it can move many records, because one read can then load several of them.
         self.is_refilling |= self.is_low() && self.has_indexed_until(later(now, REFILL_LEAD_MS));
 
         for _ in 0..REFILL_RECORDS_MAX {
@@ -222,8 +223,8 @@ impl Window {
         self.index.first().is_some_and(|first| first.due <= time)
     }
 
-    /// Whether the queue already knows of more records than the window can hold, counting only those that are due
-    /// before all unread ones.
+    /// Whether the queue already knows of more records than the window can hold. Only records that are due before all
+    /// unread records count.
     fn has_backlog(&self) -> bool {
         self.index.first().is_some_and(|first| self.head.is_before_unread(first))
     }
@@ -264,8 +265,8 @@ impl Window {
         }
     }
 
-    /// Like [`Self::admit`], for a record without its contents. The record must have an attempt, so that the window
-    /// never offers it.
+    /// Like [`Self::admit`], but for a record whose contents are not available. The record must have an attempt, so
+    /// that the window never offers it.
     pub fn hold_key(&mut self, key: Hash, record: QueueRecord, now: Wall) {
         if let Some(keys) = &mut self.keys
             && record.offset < self.head.next()
@@ -280,7 +281,7 @@ impl Window {
     pub fn offer(&mut self, record: Indexed, now: Wall, copy: impl FnOnce() -> QueueRecord) {
         let offset = record.rank.offset;
         if let Some(load) = self.loads.remove(offset) {
-            // Keep the rank from the first read, because after a clock error this read may have computed a different
+            // Keep the rank from the first read. After a clock error, the current read may have computed a different
             // due time.
             self.bytes -= load.bytes;
             return self.insert(load, copy());
@@ -303,7 +304,7 @@ impl Window {
         }
     }
 
-    /// Loads the records from this offset on, as far as the extent contains them.
+    /// Loads the records that the extent contains, starting at this offset.
     pub fn on_extent(&mut self, from: Offset, extent: &Extent, now: Wall) {
         while let Some(load) = self.loads.first_from(from)
             && let Some(record) = load.place.and_then(|place| place.find(extent, load.rank.due))
@@ -358,7 +359,7 @@ impl Window {
         self.find(offset).map(|record| record.rank.due).or_else(|| self.index.due_of(offset))
     }
 
-    /// The due records in order, for as long as they are loaded and no unread record can precede them.
+    /// The due records, in order. Stops at the first record that is not loaded, or that an unread record might precede.
     pub fn available(&self, now: Wall) -> impl Iterator<Item = Offset> {
         let mut ranks = self.order.iter().take_while(move |rank| {
             rank.due <= now && (!self.can_advance() || self.head.is_before_unread(**rank))
@@ -407,7 +408,8 @@ impl Window {
         loaded.map(|waiting| waiting.record)
     }
 
-    /// Removes finished records. With key ordering, each is replaced by the next record with the same key.
+    /// Removes finished records. With key ordering, each finished record is replaced by the next record with the same
+    /// key.
     pub fn on_finished(&mut self, offsets: Range<Offset>, now: Wall, progress: &Progress) {
         while let Some((&offset, _)) = self.records.range(offsets.clone()).next() {
             self.take(offset);
@@ -427,7 +429,7 @@ impl Window {
         }
     }
 
-    /// The due time of the next record among those that the read head has passed.
+    /// The earliest due time among the records that the read head has passed.
     pub fn next_due(&self) -> Option<Wall> {
         self.first().map(|rank| rank.due)
     }

@@ -16,8 +16,8 @@ use corelog_protocol::message::{TRANSACTION_HOMES, TransactionChanged, transacti
 use super::state::{Cause, Ending, IdState, LastEnd, Record, Transaction};
 use super::{Answer, Context};
 
-/// The most lanes in one transaction. An id's record still fits in a journal batch even if it has two transactions of
-/// this size.
+/// The most lanes in one transaction. Even if an id has two transactions of this size, its record still fits in a
+/// journal batch.
 const LANES_MAX: usize = 768;
 
 pub const FENCED: Refusal = Refusal::new(
@@ -57,9 +57,9 @@ pub struct Id {
     pub deadline: Monotonic,
     /// The time at which the decision will next be sent or resent to the lanes.
     pub decide_at: Monotonic,
-    /// The accept time of the newest connection on which this coordinator has heard from the id.
+    /// The time at which the broker accepted the newest connection that has used this id with this coordinator.
     pub newest_connection: Option<Monotonic>,
-    /// The id's memory charge against the shard's stored state. `None` during replay.
+    /// The memory that the id is charged for in the shard's stored state. `None` during replay.
     pub charge: Option<Charge>,
 }
 
@@ -106,7 +106,7 @@ impl IdHandler<'_, '_> {
         self.id.written_end = self.cx.journal.end();
     }
 
-    /// Assigns the id to an account. The id's next record makes that durable.
+    /// Assigns the id to an account. The assignment becomes durable with the id's next record.
     pub fn set_owner(&mut self, account: &Account) {
         if let Some(charge) = &mut self.id.charge {
             charge.transfer(account);
@@ -142,8 +142,8 @@ impl IdHandler<'_, '_> {
             Action::Abort => Ok(self.abort()),
         }?;
 
-        // An id created before cluster version 3 has no owner. Make the sender its owner when it ends a transaction, so
-        // that the producer does not have to reinitialize.
+        // An id created before cluster version 3 has no owner. When a sender ends a transaction, make that sender the
+        // owner, so that the producer does not have to reinitialize.
         if self.id.state.owner == Account::Unknown && matches!(action, Action::End { .. }) {
             self.set_owner(sender);
         }
@@ -167,8 +167,8 @@ impl IdHandler<'_, '_> {
         if self.id.state.ending.is_some() {
             return Ok(Answer::Later);
         }
-        // A retry gets the current epoch again, unless it comes from a different principal. That principal needs a new
-        // epoch, because lanes may associate the current epoch with the previous owner.
+        // A retry receives the current epoch again, unless the retry comes from a different principal. That principal
+        // needs a new epoch, because lanes may associate the current epoch with the previous owner.
         if is_repeated && !is_foreign(&self.id.state.owner, sender) {
             return Ok(Answer::AfterCommit(changed(producer)));
         }
@@ -249,8 +249,8 @@ impl IdHandler<'_, '_> {
         Ok(())
     }
 
-    /// Whether lanes may append for the open transaction. This requires that the transaction is durable, and that no
-    /// lane still has the previous transaction open.
+    /// Whether lanes may append records for the open transaction. They may do so once the transaction is durable and
+    /// the previous transaction has ended in every lane.
     pub fn is_ready_for_writes(&self) -> bool {
         self.id.written_end <= self.cx.high_watermark && self.id.state.ending.is_none()
     }
@@ -268,8 +268,8 @@ impl IdHandler<'_, '_> {
                     Ok(Answer::AfterCommit(changed(last.next)))
                 }
                 Cause::Request => Err(NOTHING_TO_END),
-                // Report success only if the producer takes its new epoch from the response. A version 1 producer does
-                // not, and would continue with its old epoch.
+                // Report success only if the producer takes its new epoch from the response. A version 1 producer
+                // ignores that epoch, and would continue with its old epoch.
                 Cause::Timeout if last.outcome == outcome && raises_epoch => {
                     Ok(Answer::AfterCommit(changed(last.next)))
                 }
@@ -283,7 +283,7 @@ impl IdHandler<'_, '_> {
             Some(_) if self.id.state.ending.is_some() => return Ok(Answer::Later),
             Some(_) => {}
             // Allow an abort even though no transaction is open. The producer cannot know whether one of its writes has
-            // opened a transaction, and the new epoch fences such a write if it arrives late.
+            // opened a transaction, and if such a write arrives late, the new epoch fences it.
             None if raises_epoch && outcome == TransactionOutcome::Abort => {}
             None => return Err(NOTHING_TO_END),
         }

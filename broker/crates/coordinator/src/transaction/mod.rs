@@ -6,8 +6,8 @@
 //! lane               Join ┘               Joined └ appends                   Decide └ End, markers, Done ─ commit ─ Confirm
 //! ```
 //! A transactional id lives in one partition of an internal topic, its coordinator partition. Like the group
-//! coordinator, this one knows nothing about logs or connections. `handler` has the rules for one id, and `state` its
-//! records. `broker/testing/model/TRANSACTIONS.md` explains why the rules are safe.
+//! coordinator, this one knows nothing about logs or connections. `handler` contains the rules for one id, and `state`
+//! defines its records. `broker/testing/model/TRANSACTIONS.md` explains why the rules are safe.
 
 mod handler;
 mod state;
@@ -37,14 +37,13 @@ pub use state::Record;
 
 /// Backoff before an unconfirmed decision is resent to a lane.
 const DECIDE_PAUSE: Nanos = Nanos::from_millis(100);
-/// How long the coordinator keeps a join request that it has not responded to. Dropping the request is safe, because
-/// the lane retries.
+/// How long the coordinator keeps an unanswered join request. Dropping the request is safe, because the lane retries.
 const JOIN_WAIT_MAX: Nanos = Nanos::from_secs(3);
 /// Ids are similar if they are the same up to their first digit. Once a coordinator partition has this many similar
 /// ids, they are assumed to come from one program that leaks ids.
 const SIMILAR_IDS_MAX: usize = 8;
-/// The number of ids that are handled at a time: forgotten by one tick, listed on one page, or added to the journal by
-/// one step of a snapshot.
+/// The number of ids that are handled at a time. One tick forgets this many, one page lists this many, and one snapshot
+/// step adds this many to the journal.
 const PAGE: usize = 200;
 /// Estimated heap bytes of an id and its index entries, excluding its name and its lanes.
 const ID_BYTES: usize = 768;
@@ -68,7 +67,7 @@ pub struct Context<'a> {
     pub counts: &'a mut Counts,
     /// The highest epoch that a producer id can reach.
     pub epoch_max: u16,
-    /// An id with no transaction for this long is forgotten.
+    /// An id is forgotten after this long without a transaction.
     pub idle_ms_max: i64,
     /// The ledger that tracks the bytes of the shard's stored state.
     pub stored: &'a Ledger,
@@ -97,22 +96,22 @@ pub enum Answer {
 #[derive(Debug, Default)]
 pub struct Coordinator {
     ids: BTreeMap<Arc<str>, Id>,
-    /// Maps producer ids to their transactional id. Contains each transactional id's current producer id, and the
-    /// producer ids in its latest decisions.
+    /// Maps producer ids to transactional ids. For each transactional id, the map contains the current producer id and
+    /// the producer ids from the latest decisions.
     by_producer: BTreeMap<ProducerId, Arc<str>>,
     /// The ids with an open or ending transaction.
     unfinished: BTreeSet<Arc<str>>,
     /// The ids with no open or ending transaction, sorted by last use.
     idle: BTreeSet<(Wall, Arc<str>)>,
     /// The ids whose ending transaction has completed, but whose completion is not in the journal yet. The write is
-    /// deferred because no response depends on it. The id's next record usually includes the completion, which saves an
-    /// fsync.
+    /// deferred because no response depends on it. Deferring it saves an fsync, because the id's next record usually
+    /// includes the completion.
     completed: BTreeSet<Arc<str>>,
     joins: BTreeMap<(ProducerId, LaneId), PendingJoin>,
     /// Messages that wait until the journal is committed up to an offset.
     held: Vec<(Offset, CommitMessage)>,
     loaded_at: Monotonic,
-    /// The name of the last id written by the snapshot in progress. Empty between snapshots.
+    /// The name of the last id that the current snapshot has written. Empty between snapshots.
     snapshot_at: Arc<str>,
     bytes: usize,
 }
@@ -135,7 +134,7 @@ impl Coordinator {
     }
 
     /// Finishes replay. An open transaction's timeout keeps running, because otherwise frequent leader changes would
-    /// keep it open forever.
+    /// keep the transaction open forever.
     ///
     /// At least a tenth of the timeout always remains, so that a producer can still commit after an outage or despite
     /// clock skew.
@@ -156,8 +155,8 @@ impl Coordinator {
     /// Writes the records that fence the producers of all ids after a restore. Returns the number of open transactions.
     ///
     /// A producer that outlived the old cluster may have a later epoch than the restored one. Each id is therefore set
-    /// to the highest epoch, which no producer is ever given. The id's next change generates a new producer id. Decided
-    /// transactions still finish, and open ones time out immediately.
+    /// to the highest epoch, which is never issued to a producer. The next change to the id then generates a new
+    /// producer id. Decided transactions still finish, and open ones time out immediately.
     pub fn fence_restored(&self, journal: &mut Journal) -> usize {
         for (name, id) in &self.ids {
             let producer = ProducerEpoch { epoch: PRODUCER_EPOCH_MAX, ..id.state.producer };
@@ -216,8 +215,8 @@ impl Coordinator {
             return Err(NO_ROOM);
         }
         let producer = handler::new_producer(cx, name);
-        // A producer whose id has expired names its old producer id and epoch here. Remember them so that a retry of
-        // this request is recognized, unless that producer id belongs to another transactional id.
+        // If a transactional id has expired, its producer names the old producer id and epoch here. Remember them so
+        // that a retry of this request is recognized, unless that producer id belongs to another transactional id.
         let previous = current.filter(|current| !self.by_producer.contains_key(&current.id));
         let (open, ending, last_end) = Default::default();
         let state = IdState {
@@ -250,7 +249,7 @@ impl Coordinator {
             return true;
         }
 
-        // Do not give the last part of the account's share to a program that leaks ids such as `job-1` and `job-2`,
+        // A program that leaks ids, such as `job-1` and `job-2`, must not use the last part of the account's share,
         // because other programs may use the same account.
         let stem = name.split(|letter: char| letter.is_ascii_digit()).next().unwrap_or_default();
         let mut from_stem = self.ids.range::<str, _>((Bound::Included(stem), Bound::Unbounded));
@@ -356,9 +355,9 @@ impl Coordinator {
         }
     }
 
-    /// Handles an operator's abort of a transaction identified by its records. If the transaction is known here, it
-    /// ends in all its lanes. Otherwise its outcome was lost to corruption in the lane or in this journal, and the
-    /// operator's decision stands.
+    /// Handles an operator's request to abort a transaction, which the request identifies by its records. If the
+    /// transaction is known here, it ends in all its lanes. Otherwise, corruption in the lane or in this journal has
+    /// destroyed the transaction's outcome, and the operator's decision stands.
     fn abort_for_lane(
         &mut self,
         cx: &mut Context<'_>,
@@ -399,8 +398,8 @@ impl Coordinator {
         }
     }
 
-    /// Adds the messages that are due to `out`. Join responses come first, because a lane that got its join response
-    /// after a decision would have to ask again.
+    /// Adds all due messages to `out`. Join responses come first, because a lane that received its join response after
+    /// a decision would have to ask again.
     pub fn take_messages(&mut self, cx: &mut Context<'_>, out: &mut Vec<CommitMessage>) {
         let (now, journal_end) = (cx.now.monotonic, cx.high_watermark);
         self.joins.retain(|&(producer_id, lane), join| {
@@ -552,7 +551,7 @@ impl Coordinator {
         true
     }
 
-    /// Whether a tick or a commit may give the coordinator work.
+    /// Whether the coordinator may have work to do after a tick or a commit.
     pub fn is_active(&self) -> bool {
         !self.unfinished.is_empty()
             || !self.completed.is_empty()
@@ -624,7 +623,7 @@ impl Coordinator {
     }
 }
 
-/// Translates the error code in a coordinator's response to a lane back into the reason for the rejection.
+/// Translates the error code that a coordinator sent to a lane back into the reason for the rejection.
 pub fn join_refusal(code: ErrorCode) -> Refusal {
     let known = [FENCED, UNKNOWN_ID, ABORTED, NOT_ADDED, TOO_MANY_LANES, TRANSACTIONAL_ID_DENIED];
     let unknown = Refusal::new(code, "the coordinator has refused the write");

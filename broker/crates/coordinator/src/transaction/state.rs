@@ -22,7 +22,7 @@ pub enum Record {
     State(IdState),
     /// The id has expired.
     Forgotten,
-    /// A no-op with an empty key. Its commit proves that the coordinator has not been deposed.
+    /// A no-op with an empty key. Committing it proves that the coordinator has not been deposed.
     Barrier,
 }
 
@@ -30,7 +30,7 @@ pub enum Record {
 pub struct IdState {
     /// Only this producer may open a transaction.
     pub(super) producer: ProducerEpoch,
-    /// The producer id and epoch before the last epoch change. An `Init` that names them is a retry, and gets
+    /// The producer id and epoch before the last epoch change. An `Init` that names them is a retry, and receives
     /// `producer` in response.
     pub(super) previous: Option<ProducerEpoch>,
     pub(super) timeout_ms: u32,
@@ -50,8 +50,8 @@ pub struct Transaction {
     /// The journal offset of the transaction's first record.
     pub number: Offset,
     pub began_at: Wall,
-    /// The transaction's lanes, each with the first partition that was added in that lane. A lane is removed from the
-    /// list when it confirms the decision.
+    /// The transaction's lanes, each with the first of its partitions that joined the transaction. A lane is removed
+    /// from the list when it confirms the decision.
     pub lanes: Vec<(LaneId, PartitionId)>,
 }
 

@@ -9,7 +9,7 @@ use super::Listen;
 pub struct AdminSettings {
     /// `Auto` listens on loopback, at the client port plus 2000.
     pub listen: Listen,
-    /// Host names under which a browser may open the console, in addition to `localhost` and IP addresses.
+    /// Host names that a browser may use to open the console, in addition to `localhost` and IP addresses.
     pub hosts: Vec<String>,
     /// Serves the web console, which shows records.
     pub console: bool,

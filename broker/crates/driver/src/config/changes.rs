@@ -5,7 +5,7 @@ use toml::{Table, Value};
 use super::Config;
 
 impl Config {
-    /// The names of the settings that differ in `new` and that a running broker cannot apply.
+    /// The names of the settings that differ in `new` and whose changes require a restart.
     pub fn changes_that_need_restart(&self, new: &Self) -> Vec<String> {
         let new = Self { log_level: self.log_level.clone(), ..new.clone() };
         let (old, new) = (settings(self), settings(&new));

@@ -19,19 +19,19 @@ const REPLACE_AFTER_MS: RangeInclusive<u64> = 1_000..=30 * 86_400_000;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClusterSettings {
-    /// Id of the cluster that the data must belong to, as 32 hexadecimal digits. If empty, it is taken from the data
-    /// directories, or chosen at random on first startup.
+    /// The id of the cluster that the data must belong to, written as 32 hexadecimal digits. If empty, the id is read
+    /// from the data directories, or chosen at random on first startup.
     pub id: String,
-    /// This broker's number. If 0, it is taken from the entry in `brokers` that has this broker's address. If `brokers`
-    /// is also empty, the broker runs standalone.
+    /// This broker's number. If 0, the number is taken from the entry in `brokers` that matches this broker's address.
+    /// If `brokers` is also empty, the broker runs standalone.
     pub broker: u32,
     /// The brokers that form the initial cluster, including this one, as `number@host:port`. A joining broker lists
     /// itself and some existing members.
     pub brokers: Vec<String>,
     /// Never start a new cluster, even if no listed broker has data. Only relevant on this broker's first startup.
     pub join: bool,
-    /// The `host:port` at which clients and other brokers reach this broker. If empty, its entry in `brokers` is used,
-    /// or `listen` for a standalone broker.
+    /// The `host:port` at which clients and other brokers reach this broker. If empty, the broker uses its entry in
+    /// `brokers`. A standalone broker uses `listen` instead.
     pub advertise: String,
     /// Rack or availability zone. A lane's replicas are placed on different racks. Empty means no rack.
     pub rack: String,
@@ -41,7 +41,8 @@ pub struct ClusterSettings {
     pub detect_ms: u64,
     /// Move leaderships automatically to balance the load.
     pub balance_leaders: bool,
-    /// Time after which the replicas of an absent broker or a dead disk are rebuilt elsewhere. 0 disables self-healing.
+    /// How long a broker may be absent, or a disk dead, before its replicas are rebuilt elsewhere. 0 disables
+    /// self-healing.
     pub replace_after_ms: u64,
 }
 

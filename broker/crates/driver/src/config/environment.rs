@@ -2,9 +2,9 @@
 //! `log.segment_bytes`. They override the file. The caller passes the variables; this module does not read the
 //! environment.
 //!
-//! An unknown variable that looks like a setting is an error that suggests the nearest known one. Other variables with
-//! the prefix are ignored: the command line client uses one, and container platforms derive some (`CORELOG_PORT`,
-//! `CORELOG_SERVICE_HOST`) from a service's name.
+//! If an unknown variable looks like a setting, it causes an error, and the message suggests the closest known
+//! variable. Other variables with the prefix are ignored: the command line client uses one such variable, and container
+//! platforms derive others (`CORELOG_PORT`, `CORELOG_SERVICE_HOST`) from a service's name.
 
 use strsim::levenshtein;
 use toml::{Table, Value};
@@ -43,7 +43,7 @@ pub fn overlay(
             refuse_near(&variable, &text, known, &settings)?;
             continue;
         };
-        // A variable that a script accidentally left empty must not disable what the file configures.
+        // A variable that a script accidentally left empty must not disable a feature that is configured in the file.
         if text.is_empty() && setting.section.is_some_and(|it| security::SECTIONS.contains(&it)) {
             return Err(ConfigError(format!(
                 "The variable `{variable}` is empty: give it a value, or unset it."
@@ -88,7 +88,7 @@ fn insert(table: &mut Table, setting: &Setting<'_>, value: Value) {
         return;
     };
     let inner = table.entry(section).or_insert_with(|| Value::Table(Table::new()));
-    // If the file gives this section a value that is not a table, that value is reported later as invalid.
+    // If the file sets this section to something other than a table, a later check reports the invalid value.
     if let Value::Table(inner) = inner {
         inner.insert(setting.key.into(), value);
     }
@@ -159,13 +159,14 @@ fn refuse_near(
         .iter()
         .map(|setting| (levenshtein(variable, &setting.variable), &setting.variable))
         .min();
-    // A full setting name followed by a suffix refers to that setting, even if another setting's name is a closer
-    // match.
+    // If the variable consists of a full setting name plus a suffix, assume that it refers to that setting, even if
+    // another setting's name is a closer match.
     let with_suffix =
         settings.iter().find(|setting| variable.starts_with(&format!("{}_", setting.variable)));
     let nearest = with_suffix.map(|setting| (0, &setting.variable)).or(nearest);
     let nearest = nearest.filter(|(letters, _)| begins_so || is_near(*letters, name));
-    // The variable has the name of a setting without its section. `CORELOG_BROKER` belongs to the command line client.
+    // The variable names a setting but omits the section. `CORELOG_BROKER` is exempt, because it belongs to the command
+    // line client.
     let section_lost = settings.iter().find(|it| name != "BROKER" && it.key.to_uppercase() == name);
     let meant = section_lost.map(|it| &it.variable).or(nearest.map(|(_, variable)| variable));
     meant.map_or(Ok(()), |meant| {

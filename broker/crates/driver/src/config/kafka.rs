@@ -1,4 +1,4 @@
-//! The `[kafka]` settings: the port for Kafka clients, and how they see the cluster.
+//! The `[kafka]` settings: the port for Kafka clients, and how those clients see the cluster.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -19,7 +19,7 @@ pub struct KafkaSettings {
     pub listeners: Vec<Listener>,
     #[serde(with = "LayoutName")]
     pub nodes: NodeLayout,
-    /// Create missing topics named in a Metadata request, if the request allows it.
+    /// Create a missing topic when a Metadata request names it, if the request allows creation.
     pub auto_create_topics: bool,
     /// Number of partitions for a topic that is created without a partition count.
     pub default_partitions: u32,

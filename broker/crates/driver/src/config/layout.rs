@@ -15,7 +15,7 @@ pub fn overlay(table: &mut Table, known: &Table, text: &str) -> Result<(), Confi
         return Err(ConfigError(format!("In the layout: {unknown}")));
     }
     if layout.contains_key("cores") {
-        // Drop the configuration file's shard count, which could leave some of the layout's cores unused.
+        // Drop the configuration file's shard count, because keeping it could leave some of the layout's cores unused.
         table.remove("shards");
     }
     for (key, value) in layout {

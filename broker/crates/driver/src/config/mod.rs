@@ -1,9 +1,9 @@
-//! The settings of a broker: a TOML file, or this struct filled in by an embedding program. This module parses and
-//! validates them. It reads no files and does not inspect the host. `corelogd.toml` explains every key;
+//! A broker's settings. They come from a TOML file, or from an embedding program that fills in this struct. This module
+//! parses and validates them. It reads no files and does not inspect the host. `corelogd.toml` explains every key;
 //! `environment.rs` lets environment variables override the file.
 //!
-//! An unknown key is an error that suggests the nearest known one. Otherwise a typo in a setting could go unnoticed for
-//! a long time.
+//! An unknown key causes an error, and the message suggests the closest known key. Otherwise a typo in a setting could
+//! go unnoticed for a long time.
 
 mod addresses;
 mod admin;
@@ -42,7 +42,7 @@ pub use pools::PoolSettings;
 pub use security::{OauthSettings, PrincipalSetting, SecuritySettings, TlsSettings};
 use serde::{Deserialize, Serialize};
 
-/// The commented configuration file with the default of every key. It is shipped with the broker.
+/// The commented configuration file that ships with the broker. It lists the default value of every key.
 pub const DOCUMENTED: &str = include_str!("../../../../corelogd.toml");
 
 /// All settings of a broker.
@@ -55,8 +55,8 @@ pub struct Config {
     pub listeners: Vec<Listener>,
     /// Data directories, one per disk. The first also holds the metadata.
     pub data: Vec<PathBuf>,
-    /// Number of shards, each on its own core. 0 means one per core in `cores`, or as many as the process's CPU
-    /// affinity and cgroup allow.
+    /// Number of shards, each on its own core. 0 means one shard per core in `cores`. If `cores` is empty, 0 means as
+    /// many shards as the process's CPU affinity and cgroup allow.
     pub shards: usize,
     /// Cores for the shards, in order. If empty, the cores available to the process are used.
     pub cores: Vec<usize>,
@@ -81,22 +81,22 @@ pub struct Config {
     pub network: NetworkSettings,
     pub runtime: RuntimeSettings,
     /// Declares that this cluster member has moved to other disks or another address. Its data directories would
-    /// otherwise be rejected as a copy. Applies to one startup and is not read from the file.
+    /// otherwise be rejected as a copy. This option applies to a single startup, and is not read from the file.
     #[serde(skip)]
     pub is_moved: bool,
     /// Obsolete settings from earlier releases that are still present in the file or the environment. Startup logs a
     /// warning about them.
     #[serde(skip)]
     pub removed_settings: Vec<String>,
-    /// Accepts the loss of records that existed only in lost files. Applies to one startup and is not read from the
-    /// file.
+    /// Accepts the loss of records that existed only in lost files. This option applies to a single startup, and is not
+    /// read from the file.
     #[serde(skip)]
     pub accepts_lost_files: bool,
     /// Accepts lost files even though the bucket may have their records. Can only be set on the command line.
     #[serde(skip)]
     pub ignores_bucket: bool,
-    /// Declares that the cluster never has any brokers other than `cluster.brokers`, so the first startup does not wait
-    /// for others. Set for an in-process cluster, and never read from a file.
+    /// Declares that `cluster.brokers` lists every broker that the cluster will ever have, so the first startup does
+    /// not wait for any others. Set for an in-process cluster, and never read from a file.
     #[serde(skip)]
     pub lists_all_brokers: bool,
     /// The numbers of the data directories that are permanently lost. Not read from the file.
@@ -135,13 +135,13 @@ pub struct NetworkSettings {
     pub frame_bytes_max: u64,
     /// Maximum number of connections per shard.
     pub connections_max: u32,
-    /// Maximum number of connections per shard from one address.
+    /// Maximum number of connections that one address may have to each shard.
     pub connections_per_address_max: u32,
-    /// Maximum number of connections per shard from one address that have not sent their preamble yet. A broker with a
-    /// cluster key ignores this setting. Instead, once 1,024 handshakes are pending, it drops a handshake from the
-    /// address that has the most.
+    /// Maximum number of connections that are still waiting to send their preamble, per shard and client address. A
+    /// broker with a cluster key ignores this setting. Instead, once 1,024 handshakes are pending, the broker drops one
+    /// from the address with the most pending handshakes.
     pub preambles_per_address_max: u32,
-    /// Time limit for the first 16 bytes of a connection, including its TLS handshake.
+    /// Time limit for receiving a connection's first 16 bytes. The limit includes the TLS handshake.
     pub preamble_ms_max: u64,
 }
 
@@ -151,7 +151,8 @@ pub struct NetworkSettings {
 pub struct RuntimeSettings {
     /// The I/O backend that the shards use for disks and sockets.
     pub io: IoChoice,
-    /// Cores for all threads other than shards. If empty, those threads are not moved.
+    /// Cores for all threads other than shards. If empty, the broker leaves the CPU affinity of those threads
+    /// unchanged.
     pub housekeeping_cores: Vec<usize>,
     /// Allows `cores` to list a core more than once. Meant for experiments, because shards that share a core delay each
     /// other.
@@ -161,7 +162,7 @@ pub struct RuntimeSettings {
     pub spin_us: u64,
     /// The process aborts if a shard sends no heartbeat for this long.
     pub watchdog_ms: u64,
-    /// Timeout for a graceful shutdown. Shards that are still running after it are aborted.
+    /// Timeout for a graceful shutdown. Any shard that is still running after this time is aborted.
     pub stop_ms_max: u64,
     /// Record per-stage latency histograms and the slowest produce requests.
     pub record_requests: bool,
@@ -246,7 +247,7 @@ impl Default for RuntimeSettings {
     }
 }
 
-/// Why a configuration is invalid: one sentence that includes the fix.
+/// Why a configuration is invalid. The text is one sentence, and also says how to fix the problem.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct ConfigError(pub String);
@@ -279,7 +280,8 @@ impl Config {
         Self::load_with_layout(text, "", variables)
     }
 
-    /// Like [`Self::load`], with the text of a layout. The layout overrides the file, and variables override both.
+    /// Like [`Self::load`], but also takes the text of a layout. The layout overrides the file, and variables override
+    /// both.
     pub fn load_with_layout(
         text: &str,
         layout: &str,
@@ -307,8 +309,8 @@ impl Config {
     }
 
     /// Configures the broker for application tests. Data directories on tmpfs are accepted, although acknowledged data
-    /// is not durable there. Settings that still have their defaults are reduced, so that the broker fits in a 256 MiB
-    /// tmpfs.
+    /// is not durable there. The shard count, segment size and disk reserve are reduced if they still have their
+    /// defaults, so that the broker fits in a 256 MiB tmpfs.
     pub fn make_volatile(&mut self) {
         let defaults = Self::default();
         self.is_volatile = true;
@@ -333,7 +335,7 @@ impl Config {
         })
     }
 
-    /// Validates ranges, and relations between settings.
+    /// Checks that each setting is in range and that the settings are consistent with each other.
     pub fn check(&self) -> Result<(), ConfigError> {
         fn within(key: &str, value: u64, low: u64, high: u64) -> Result<(), ConfigError> {
             if (low..=high).contains(&value) {
@@ -380,7 +382,7 @@ impl Config {
                 "`runtime.spin_us` needs io_uring, and `runtime.io` is \"threads\": remove one of them.".into(),
             ));
         }
-        // The key of a setting is the path of its field.
+        // A setting's key is the same as the path to its field.
         macro_rules! within {
             ($section:ident.$key:ident, $low:expr, $high:expr) => {
                 let key = concat!(stringify!($section), ".", stringify!($key));
@@ -446,7 +448,7 @@ fn wrong_value(table: toml::Table, error: &toml::de::Error) -> ConfigError {
     ConfigError(format!("A setting has an invalid value: {}", error.message()))
 }
 
-/// Returns the default configuration as TOML. Its keys are the valid ones.
+/// Returns the default configuration as TOML. A key is valid only if it appears in this table.
 fn known_keys() -> toml::Table {
     toml::Table::try_from(Config::default()).expect("the defaults can be written as TOML")
 }

@@ -15,7 +15,7 @@ pub struct PoolSettings {
     /// The name that topics use in their `pool` config.
     pub name: String,
     pub shards: u16,
-    /// Existing lanes to run on the pool's shards, along with their current topics.
+    /// Existing lanes that should run on the pool's shards, together with the topics that they already hold.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lanes: Vec<u32>,
     /// One of the data directories, to be dedicated to the pool's lanes.
@@ -60,8 +60,8 @@ impl Config {
         }
     }
 
-    /// The number of shards outside the pools. Only those shards listen on shared ports, so a pool gets only the
-    /// connections that explicitly ask for its shards.
+    /// The number of shards outside the pools. Only those shards listen on shared ports, so a pool receives only the
+    /// connections that explicitly request one of its shards.
     pub(crate) fn ordinary_shards(&self, shards: usize) -> usize {
         self.pools.iter().fold(shards, |left, pool| left.saturating_sub(pool.shards.into()))
     }

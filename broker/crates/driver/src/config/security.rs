@@ -1,7 +1,7 @@
 //! The `[security]`, `[tls]` and `[oauth]` settings.
 //!
-//! The cluster key is the single switch that enables security. The other settings require it, and a broker without it
-//! listens on loopback only.
+//! The cluster key is the single switch that enables security. The other settings require the key, and a broker without
+//! a key listens on loopback only.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -173,8 +173,8 @@ impl Config {
         }
     }
 
-    /// The explicitly configured addresses that other hosts can reach, each with its setting. An automatic port is
-    /// never more exposed than `listen`.
+    /// The explicitly configured addresses that other hosts can reach, each with the name of its setting. An automatic
+    /// port is never more exposed than `listen`.
     pub(crate) fn addresses_beyond_loopback(
         &self,
     ) -> impl Iterator<Item = (&'static str, SocketAddr)> {
@@ -265,7 +265,7 @@ mod tests {
         (format!("CORELOG_{}", key.replace('.', "_").to_uppercase()), value.to_owned())
     }
 
-    /// Tries each setting in turn, leaving it out or empty, both in the file and in the environment.
+    /// For each setting in turn, omits the setting or leaves it empty, both in the file and in the environment.
     #[test]
     fn missing_or_empty_setting_refuses_the_start() {
         assert_eq!(check(&file(SETTINGS), vec![]), Ok(()));
@@ -287,7 +287,7 @@ mod tests {
         }
     }
 
-    /// A variable that a script accidentally left empty does not disable what the file configures.
+    /// A variable that a script accidentally left empty does not disable a feature that is configured in the file.
     #[test]
     fn empty_variable_does_not_override_the_file() {
         for key in ["security.key", "tls.client_crl"] {

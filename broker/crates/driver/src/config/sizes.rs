@@ -1,4 +1,4 @@
-//! Sizes with a unit, such as "256MiB". Every setting with `bytes` in its name accepts one instead of a number.
+//! Sizes with a unit, such as "256MiB". Every setting with `bytes` in its name accepts such a size instead of a number.
 
 use bytesize::ByteSize;
 use toml::{Table, Value};
@@ -17,7 +17,7 @@ pub fn parse(text: &str) -> Option<Value> {
     Some(Value::Integer(bytes.try_into().ok()?))
 }
 
-/// Replaces the sizes in the table of a configuration file with their numbers.
+/// In a configuration file's table, replaces each size with its number of bytes.
 pub fn replace_with_numbers(table: &mut Table, section: &str) -> Result<(), ConfigError> {
     for (key, value) in table {
         match value {

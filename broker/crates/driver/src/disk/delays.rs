@@ -1,5 +1,5 @@
 //! Slows down a disk on purpose, to show that a measurement detects the slowdown. Also lets a test skew a clock. Both
-//! work only in builds with debug assertions, so never in a release.
+//! features require debug assertions, so they are disabled in release builds.
 //!
 //! `CORELOG_DELAYS=write=50,flush=1000` adds these microseconds to each write and each fsync.
 
@@ -12,7 +12,7 @@ use corelog_runtime::sleep;
 /// Whether this build applies delays and clock skew.
 pub const IS_ENABLED: bool = corelog_base::IS_TEST_BUILD;
 
-/// Delays shorter than this spin, because a timer would roughly double them.
+/// Delays shorter than this are implemented by spinning, because a timer would roughly double their length.
 const SPIN_MAX: Duration = Duration::from_micros(200);
 
 thread_local! {
@@ -22,7 +22,7 @@ thread_local! {
         let text = std::env::var("CORELOG_DELAYS").unwrap_or_default();
         Cell::new(parse(&text).unwrap_or_else(|wrong| panic!("CORELOG_DELAYS: {wrong}")))
     };
-    /// The time at which the delayed request that occupies the device finishes.
+    /// The time at which the device finishes the delayed request that currently occupies it.
     static OCCUPIED_UNTIL: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 

@@ -1,12 +1,13 @@
-//! Determines at startup which of the broker's data directories the configuration lists, and records that in their
-//! identity files.
+//! At startup, determines which of the broker's data directories are listed in the configuration, and records the
+//! result in their identity files.
 //!
 //! Each directory keeps its number for life, and the metadata places replicas by that number. The order in the
-//! configuration therefore does not matter, except that the first directory holds the metadata, which startup moves
-//! there if necessary.
+//! configuration therefore does not matter, except that the first directory holds the metadata. If necessary, the
+//! metadata is moved there at startup.
 //!
-//! A directory without an identity is accepted only if it holds no lanes, and then gets a new number. As a result, data
-//! without an identity is never used, and a disk that has lost all its files is never mistaken for an empty log.
+//! A directory without an identity is accepted only if it holds no lanes. It is then assigned a new number. As a
+//! result, data without an identity is never used, and a disk that has lost all its files is never mistaken for an
+//! empty log.
 
 use std::fs::{
     File, {self},
@@ -32,7 +33,7 @@ use crate::process::start_error::StartError;
 pub const METADATA_FOLDER: &str = "lanes/0";
 pub const METADATA_MANIFEST: &str = "manifests/0.manifest";
 
-/// The data directories, indexed by number. `None` marks one that the broker no longer has.
+/// The data directories, indexed by number. `None` marks a directory that the broker no longer has.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Directories(Vec<Option<PathBuf>>);
 
@@ -79,7 +80,7 @@ pub struct Expected {
     pub is_moved: bool,
     /// The disks that the operator has declared permanently lost.
     pub lost_disks: DirectorySet,
-    /// The operator accepts losing the newer state that a stale directory lacks.
+    /// The operator accepts the loss of any newer state that is missing from a stale directory.
     pub accepts_lost_files: bool,
     /// The other brokers form a quorum, so they can send the metadata.
     pub may_copy_metadata: bool,
@@ -159,8 +160,8 @@ pub fn establish(
         let may_be_outdated = expected.accepts_lost_files && !has_metadata;
         check_directory(directory, &last, if may_be_outdated { 0 } else { age_min })?;
     }
-    // Reject a directory that was left out of a recovery and still has the old cluster id. Its lanes have since
-    // restarted empty elsewhere.
+    // Reject a directory that still has the old cluster id because it was left out of a recovery. Its lanes have since
+    // been recreated elsewhere, without their data.
     for Listed { path, identity } in &listed {
         if let Some(old) = identity.filter(|identity| identity.cluster != last.cluster) {
             return Err(foreign(path, &name(old.cluster), &name(last.cluster)));
@@ -187,9 +188,9 @@ pub fn establish(
             (next.in_use, next.metadata_directory) != (last.in_use, last.metadata_directory);
         next.generation += u32::from(has_changed);
     }
-    // Write the identities of new directories first, so that no existing identity lists a directory that has none yet.
-    // On first startup, the first directory is written last. If startup is interrupted before that, the next one simply
-    // starts over.
+    // Write the identities of new directories first, so that an existing identity never lists a directory that lacks an
+    // identity. On first startup, the first directory is written last. If startup is interrupted before that, the next
+    // startup simply starts over.
     let mut writes: Vec<_> = listed.iter().zip(numbers).rev().collect();
     writes.sort_by_key(|(it, _)| it.identity.is_some());
     for (it, directory_index) in writes {
@@ -229,13 +230,14 @@ fn first_identity(path: &Path, expected: Expected, mut random: impl FnMut() -> u
     }
 }
 
-/// Rejects a copy of a cluster member, which would connect to the brokers in its metadata and impersonate that member.
+/// Rejects a copy of a cluster member. The copy would connect to the brokers listed in its metadata and impersonate the
+/// original.
 fn check_not_copied(
     listed: &[Listed<'_>],
     last: &Identity,
     expected: Expected,
 ) -> Result<(), StartError> {
-    // A copy is harmless for a standalone broker, which connects to no other broker. It is also allowed after a
+    // A copy is harmless for a standalone broker, which connects to no other broker. A copy is also allowed after a
     // recovery, because the recovered directories may have to be copied to their hosts.
     let is_member = !matches!(last.number, 0 | STANDALONE);
     let is_recovered = listed.iter().any(|directory| recover::is_pending(directory.path));
@@ -259,7 +261,7 @@ fn check_not_copied(
     Ok(())
 }
 
-/// Returns the broker number to store in the identity, given the `stored` and `configured` numbers. `has_identity` is
+/// Returns the broker number to store in the identity, given the `stored` and `configured` numbers. `has_identity` says
 /// whether the first `directory` had an identity before this startup.
 fn number_to_store(
     directory: &Path,
@@ -286,7 +288,7 @@ fn number_to_store(
 }
 
 /// Checks that a directory is empty or belongs to the same broker as `last`. A directory with an age below `age_min` is
-/// a stale copy, unless it was drained and removed.
+/// a stale copy, unless that directory was drained and removed.
 pub fn check_directory(
     &Listed { path, identity }: &Listed<'_>,
     last: &Identity,
@@ -321,7 +323,7 @@ pub fn check_directory(
     }
 }
 
-/// Returns the directories by number, and the numbers in the order of `listed`.
+/// Returns the directories, indexed by number, together with the number of each entry in `listed`.
 fn assign_numbers(
     listed: &[Listed<'_>],
     last: &Identity,
@@ -400,7 +402,7 @@ fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
     sync_folders(to)
 }
 
-/// Writes a manifest that lists a missing segment, which makes the broker wait for the metadata from the other brokers.
+/// Writes a manifest that lists a missing segment. The broker then waits for the other brokers to send it the metadata.
 fn mark_metadata_lost(directory: &Path, identity: &Identity) -> io::Result<()> {
     clear_for_metadata(directory)?;
     let mut block = [0; BLOCK_BYTES];
@@ -436,8 +438,8 @@ pub fn sync_folders(directory: &Path) -> io::Result<()> {
         .try_for_each(|folder| File::open(folder)?.sync_all())
 }
 
-/// Whether lane 0 has neither a manifest nor any file, although another lane has a manifest. Lane 0 always starts
-/// first, so its files must have been lost.
+/// True if another lane has a manifest, but lane 0 has no manifest and no other file. Lane 0 always starts first, so
+/// its files must have been lost.
 fn has_lost_metadata(holder: &Path, directories: &Directories) -> bool {
     !holder.join(METADATA_MANIFEST).exists()
         && !holder.join(recover::METADATA_FILE).exists()

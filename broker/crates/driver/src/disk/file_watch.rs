@@ -1,8 +1,8 @@
 //! Detects files that are removed, replaced or truncated while the broker is running.
 //!
 //! Linux lets a process keep writing to an unlinked file. Every fsync succeeds, but the data is gone at the next
-//! startup. A thread therefore checks that each path still refers to the open file. If one does not, its data directory
-//! is treated as failed.
+//! startup. A thread therefore checks that each path still refers to the open file. If a check fails, the file's data
+//! directory is treated as failed.
 
 use std::fs::{
     Metadata, {self},
@@ -89,8 +89,9 @@ pub fn start(
     .map_err(StartError::thread)
 }
 
-/// Returns the mount point that `fstab` lists for a new data directory, if nothing is mounted there. The directory
-/// would then end up on the wrong disk and look like a new broker's. `mounts` has the same format as `fstab`.
+/// Returns the mount point that `fstab` lists for a new data directory, if nothing is mounted there. Without the mount,
+/// the directory would be created on the wrong disk and would look as if it belonged to a new broker. `mounts` has the
+/// same format as `fstab`.
 pub fn missing_mount<'a>(directory: &Path, fstab: &'a str, mounts: &str) -> Option<&'a Path> {
     fn mount_points(table: &str) -> impl Iterator<Item = &Path> {
         let lines = table.lines().filter(|line| !line.trim_start().starts_with('#'));

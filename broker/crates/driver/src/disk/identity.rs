@@ -1,5 +1,6 @@
 //! `corelog.meta`: identifies the cluster, the broker and the disk that a data directory belongs to. The file holds two
-//! checksummed copies, one per 4 KiB block. It is replaced as a whole and made durable together with the directory.
+//! checksummed copies, one per 4 KiB block. The file is replaced as a whole, and is fsynced together with its
+//! directory.
 //!
 //! ```text
 //! 0  magic "CRLGMETA"   8  format u32   12  crc32c u32 (of the block with this field 0)
@@ -11,13 +12,13 @@
 //! ```
 //!
 //! The inode and birth time are those of this file itself, so they reveal a file-by-file copy. A whole-disk snapshot
-//! preserves both, so it is detected by the broker's different address instead.
+//! preserves both values, so such a copy is detected by the broker's changed address instead.
 //!
 //! The age is a counter that detects disks restored from an old copy. It is incremented soon after each startup and
-//! periodically while the broker runs. It is written to all directories before the cluster learns it, and is
-//! incremented only once the cluster has registered the previous value, so a restored disk always stays below the
-//! registered age. To update the age, the two copies are overwritten one after the other, because a full disk has no
-//! space for a new file.
+//! periodically while the broker runs. The broker writes a new age to all directories before reporting it to the
+//! cluster, and increments the age only once the cluster has registered the previous value. A restored disk therefore
+//! always stays below the registered age. To update the age, the two copies are overwritten one after the other,
+//! because a full disk has no space for a new file.
 //!
 //! `directories.rs` compares the identities of a broker's directories at startup.
 
@@ -45,10 +46,10 @@ pub const FILE: &str = "corelog.meta";
 
 /// The folders of a data directory.
 pub const FOLDERS: [&str; 3] = ["lanes", MANIFESTS, "votes"];
-/// This folder is created before the identity, so a directory without it has lost data.
+/// This folder is created before the identity, so a directory that has an identity but lacks this folder has lost data.
 pub const MANIFESTS: &str = "manifests";
 
-/// The mode of files in a data directory. They hold records and password verifiers.
+/// The mode of files in a data directory. These files hold records and password verifiers, so they are private.
 pub const FILE_MODE: u32 = 0o600;
 /// Mode of a data directory and of its folders.
 pub const FOLDER_MODE: u32 = 0o700;
@@ -85,7 +86,7 @@ pub struct Identity {
     pub metadata_directory: DirectoryId,
     /// The directories in use at the broker's last startup.
     pub in_use: DirectorySet,
-    /// A checksum of the `host:port` that the broker advertised when it last started in a cluster, or 0 if unknown.
+    /// A checksum of the `host:port` that the broker advertised at its last startup in a cluster, or 0 if unknown.
     pub address: u32,
     /// Whether the identity file is the original or a copy. This is determined when the file is read. A file that the
     /// broker writes is always an original.
@@ -114,7 +115,7 @@ impl Stamp {
         Ok(Self { inode: metadata.ino(), born_ns: born.map_or(0, |born| born.as_nanos() as u64) })
     }
 
-    /// Compares the stored stamp with the `actual` one of its file.
+    /// Compares the stored stamp with the file's `actual` stamp.
     fn origin(self, actual: Self) -> Origin {
         // Prefer the birth time, because inode numbers are unreliable: some file systems renumber inodes on each mount,
         // and a fresh file system may give a copy the same number.
@@ -257,7 +258,7 @@ pub fn read(directory: &Path) -> Result<Option<Identity>, StartError> {
     })
 }
 
-/// Replaces the identity of a directory; `known` is the current one. Durable when it returns.
+/// Replaces a directory's identity. `known` is the current identity. The change is durable when this function returns.
 pub fn write(
     directory: &Path,
     known: Option<Identity>,
@@ -278,7 +279,7 @@ pub fn write(
         file.sync_all()?;
         fs::rename(&new, directory.join(FILE))?;
         File::open(directory)?.sync_all()?;
-        // Also syncs the entry of the directory itself, which may have been created just now.
+        // Also fsync the parent, because the directory itself may have just been created.
         if let Some(parent) = directory.canonicalize()?.parent() {
             File::open(parent)?.sync_all()?;
         }
@@ -306,8 +307,8 @@ fn write_over(directory: &Path, identity: &Identity) -> io::Result<()> {
     Ok(())
 }
 
-/// Increases the age of all directories of a running broker, and stores the `number` under which the cluster knows it.
-/// Durable when it returns.
+/// Increases the age in all of a running broker's directories, and stores the `number` under which the cluster knows
+/// the broker. The change is durable when this function returns.
 pub fn increase_age(
     directories: &Directories,
     identity: &mut Identity,
@@ -322,7 +323,7 @@ pub fn increase_age(
     Ok(())
 }
 
-/// The cluster of a data directory, as 32 hexadecimal digits. `None` if no broker has started with it.
+/// The cluster of a data directory, as 32 hexadecimal digits. `None` if no broker has ever used the directory.
 ///
 /// # Errors
 /// If its identity cannot be read.

@@ -9,9 +9,9 @@
 //! | reads | consumers, followers that are catching up, uploads, the cleaner, the scrub | fsyncs on this device |
 //! | bulk writes | large write groups, the cleaner, copies between disks | appends small write groups to this device |
 //!
-//! Nothing starves, because a shard may always have one request per budget in flight, and serves its files round-robin.
-//! A shard thus never waits for another shard and needs no messages from other shards. A shard renews a budget's
-//! deadline only ten times a second, so small write groups rarely touch shared memory.
+//! Nothing starves, because a shard may always have one request in flight for each budget, and because it serves its
+//! files round-robin. A shard thus never waits for another shard and needs no messages from other shards. A shard
+//! renews a budget's deadline only ten times a second, so small write groups rarely touch shared memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
@@ -29,16 +29,17 @@ use super::directories::Directories;
 /// The most throttled requests that a shard may have in flight. The other workers stay free for small write groups and
 /// fsyncs.
 const REQUESTS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
-/// The bytes in flight allowed by an enforced budget, about half a millisecond of work for an SSD. The last request may
-/// take the total over this limit.
+/// The number of bytes that may be in flight while a budget is enforced. This is about half a millisecond of work for
+/// an SSD. The last request may push the total over this limit.
 const BUDGET_BYTES: u64 = 512 << 10;
-/// The minimum size that is counted for a read, because a shorter read occupies a device for about as long.
+/// Each read counts as at least this many bytes, because a shorter read occupies the device for about as long.
 const READ_BYTES_MIN: u32 = 32 << 10;
-/// The largest append that suggests a low-volume producer.
+/// Appends up to this size suggest a low-volume producer.
 const SMALL_WRITE_GROUP_BYTES_MAX: u32 = 16 << 10;
-/// How many consecutive small appends indicate a low-volume producer. A bulk load also has isolated small appends.
+/// How many consecutive small appends indicate a low-volume producer. A single one is not enough, because a bulk load
+/// also causes occasional small appends.
 const SMALL_APPENDS_MIN: u32 = 4;
-/// How long after one write group the next one is still expected.
+/// After each write group, another one is expected for this long.
 const WRITE_GROUPS_EXPECTED_FOR: Nanos = Nanos::from_millis(500);
 const ANNOUNCE_INTERVAL: Nanos = Nanos::from_millis(100);
 
@@ -71,7 +72,7 @@ impl Devices {
     }
 }
 
-/// An open file's directory, and its recent writes.
+/// An open file's directory, together with the file's recent writes.
 #[derive(Clone, Debug)]
 pub struct PacedFile {
     directory: DirectoryId,
@@ -116,7 +117,8 @@ impl Pacing {
         Self(queues.collect())
     }
 
-    /// Returns the request if it need not wait. Held requests are returned later by [`Self::next_request`].
+    /// Returns the request if it can start immediately. Otherwise holds the request, and [`Self::next_request`] returns
+    /// it later.
     pub fn admit(
         &mut self,
         now: Monotonic,

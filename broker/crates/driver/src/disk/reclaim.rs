@@ -1,7 +1,7 @@
 //! Frees the blocks of removed files in small steps, on a dedicated thread.
 //!
-//! The last close of a removed file frees all its blocks at once. On a file system that discards them, log writes then
-//! wait for the device: 0.8 ms per MiB on a virtual disk, or 200 ms for one segment.
+//! The last close of a removed file frees all its blocks at once. If the file system discards freed blocks, log writes
+//! must then wait for the device: 0.8 ms per MiB on a virtual disk, or 200 ms for one segment.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -14,8 +14,8 @@ use std::{io, thread};
 const STEP_BYTES: u64 = 1 << 20;
 /// Length of the pause after a step, as a multiple of the step's time.
 const PAUSE_FACTOR: u32 = 7;
-/// How many files may be queued. Any more are freed immediately, so that space is reclaimed as fast as files are
-/// removed.
+/// How many files may be queued. Any additional files are freed immediately, so that space is reclaimed as fast as
+/// files are removed.
 const WAITING_MAX: usize = 4;
 
 /// A handle to the thread, which exits once the last handle is dropped and the last file is freed.
@@ -34,7 +34,7 @@ impl Reclaimer {
         Self { files }
     }
 
-    /// Removes a file, if it exists. Blocks.
+    /// Removes a file, if it exists. This call blocks.
     pub fn remove(&self, path: &Path) -> io::Result<()> {
         let file = File::options().write(true).open(path);
         match std::fs::remove_file(path) {
@@ -44,7 +44,7 @@ impl Reclaimer {
         Ok(())
     }
 
-    /// Closes a file that is or was at `path`. A file that still has any link is left intact. Blocks.
+    /// Closes a file that is or was at `path`. If the file still has a link, it is left intact. This call blocks.
     pub fn close(&self, file: File, path: &Path) {
         if file.metadata().is_ok_and(|it| it.nlink() == 0 && it.len() > STEP_BYTES)
             && let Some(folder) = path.parent()

@@ -6,8 +6,8 @@
 //!        surveys from other hosts ───┴─▶ Plan ─▶ `convert` on each survivor's host
 //! ```
 //! Only a few batches are appended to the lanes (`mend`). The metadata is replaced with a snapshot that has one replica
-//! of each lane and no addresses. The directories get a new cluster id, so no broker of the old cluster can ever talk
-//! to them. A sole survivor becomes a standalone broker.
+//! of each lane and no addresses. The directories get a new cluster id, so no broker from the old cluster can ever talk
+//! to the recovered brokers. A sole survivor becomes a standalone broker.
 //!
 //! | Step | A broker that starts after it | The command, run again |
 //! | --- | --- | --- |
@@ -54,7 +54,8 @@ const SURVEY_FILE: &str = "recovery.survey";
 const UNFINISHED_FILE: &str = "recovery.unfinished";
 pub const METADATA_FILE: &str = "recovery.metadata";
 
-/// A prepared recovery, which holds the locks on its directories. `Display` reports what it keeps and what is missing.
+/// A prepared recovery, which holds the locks on its directories. `Display` reports what the recovery keeps and what is
+/// missing.
 #[derive(Debug)]
 pub struct Recovery {
     survivors: Survivors,
@@ -73,8 +74,8 @@ pub struct NewBroker {
 }
 
 impl Recovery {
-    /// Plans the new cluster without changing anything. `surveys` has the surveys of all survivors, or is empty if all
-    /// survivors are on this host.
+    /// Plans the new cluster without changing anything. `surveys` must contain every survivor's survey. It may be empty
+    /// if all survivors are on this host.
     ///
     /// # Errors
     /// If the surveys omit a survivor on this host, are stale, or are not all from the same cluster.
@@ -104,8 +105,8 @@ impl Recovery {
         Some(&record.url)
     }
 
-    /// Compares the survivors with the newest usable restore point in their bucket. Returns a message for the operator
-    /// if the survivors are missing nothing, or `None` if the cluster had no bucket.
+    /// Compares the survivors with the newest usable restore point in their bucket. If the survivors have everything
+    /// that it contains, returns a message for the operator. Returns `None` if the cluster had no bucket.
     ///
     /// # Errors
     /// If the bucket has records that the survivors lack, or if that cannot be ruled out.
@@ -177,13 +178,13 @@ impl Recovery {
     /// If a file cannot be written.
     pub fn carry_out(self) -> Result<Mended, StartError> {
         // Store the surveys first. Converting a broker destroys metadata that the plan is based on, so a rerun after a
-        // crash could not compute the same plan without them.
+        // crash needs the stored surveys to compute the same plan.
         for survivor in self.survivors.iter() {
             survivor.survey.write(&survivor.holder.join(SURVEY_FILE))?;
         }
 
-        // Write the file that makes a broker refuse to start before changing any lane. Once batches have been appended
-        // to a lane, it must never rejoin the old cluster, whose logs lack those batches.
+        // Before changing any lane, write the file that prevents a broker from starting. Once batches have been
+        // appended to a lane, that lane must never rejoin the old cluster, whose logs lack those batches.
         for Survivor { holder, .. } in self.survivors.iter() {
             write_durably(&holder.join(UNFINISHED_FILE), &self.plan.metadata().image()).map_err(
                 |error| StartError::directory(holder, "write the new metadata to", error),
@@ -253,7 +254,7 @@ pub fn is_pending(directory: &Path) -> bool {
     [UNFINISHED_FILE, METADATA_FILE].iter().any(|file| directory.join(file).exists())
 }
 
-/// The error for a configuration that names the cluster from which this directory was recovered.
+/// The error to return if this directory was recovered but the configuration still names its old cluster.
 pub fn left_cluster_error(directory: &Path, identity: &Identity) -> StartError {
     let advice = match identity.number {
         STANDALONE => {
@@ -309,7 +310,7 @@ pub fn read_metadata(directory: &Path) -> Result<Option<State>, StartError> {
     read_image(&directory.join(METADATA_FILE))
 }
 
-/// The metadata that a recovery has written, finished or not.
+/// The metadata that a recovery has written, whether or not the recovery has finished.
 pub fn read_any_metadata(directory: &Path) -> Result<Option<State>, StartError> {
     Ok(read_image(&directory.join(UNFINISHED_FILE))?.or(read_metadata(directory)?))
 }

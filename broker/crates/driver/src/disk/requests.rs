@@ -18,8 +18,8 @@ use super::reclaim::Reclaimer;
 use crate::config::FlushMethod;
 use crate::executor::clock;
 
-/// How many files one path check covers in addition to the recently written ones. At this rate, 10,000 files are
-/// checked within two minutes.
+/// Each path check covers the recently written files plus this many others. At this rate, 10,000 files are checked
+/// within two minutes.
 const FILES_PER_CHECK: usize = 256;
 
 /// A file that the shard has open.
@@ -27,8 +27,8 @@ pub struct OpenFile {
     pub direct: DirectFile,
     pub path: PathBuf,
     /// Whether an fsync is needed. For a file opened with `O_DSYNC`, this becomes false after the first fsync, because
-    /// each later write is durable when it completes. The first fsync is needed for the file's allocation and for
-    /// writes by an earlier process.
+    /// each later write is durable when it completes. The first fsync is still needed, to persist the file's allocation
+    /// and any writes by an earlier process.
     pub needs_flush: Cell<bool>,
     /// Whether the file was written since the last path check.
     pub was_written: Cell<bool>,
@@ -114,7 +114,7 @@ impl Disks {
         }
     }
 
-    /// Polls for the next request for a worker.
+    /// Polls for the next request that a worker should execute.
     pub fn poll_next(&mut self, cx: &Context<'_>) -> Poll<(OpId, DiskRequest)> {
         match self.queue.pop_front() {
             Some(request) => {
@@ -136,8 +136,8 @@ impl Disks {
         self.enqueue_paced(now);
     }
 
-    /// Logs an I/O error together with the affected file, because the shard knows files only by number. The shard
-    /// handles other errors by itself.
+    /// Logs an I/O error together with the affected file. The shard cannot do this, because it knows files only by
+    /// number. The shard handles other errors by itself.
     pub fn on_failed(&mut self, request: &DiskRequest, error: DiskError) {
         if error != DiskError::Io {
             return;
@@ -179,7 +179,7 @@ impl Disks {
         self.named.insert(file, NamedFile { path, directory: disk_path.directory, inode, bytes });
     }
 
-    /// Called before the shard closes or renames this file. Returns its size.
+    /// Called before the shard closes or renames this file. Returns the file's size.
     pub fn forget_name(&mut self, file: FileId) -> u64 {
         self.named.remove(&file).map_or(0, |named| named.bytes)
     }
@@ -200,8 +200,8 @@ impl Disks {
         ids.into_iter().filter_map(|id| Some((id, self.named.get(&id)?.clone()))).collect()
     }
 
-    /// Called when a check did not find this file. Returns true if the file should still be at that path, and in that
-    /// case logs the loss once.
+    /// Called when a check did not find this file. If the file should still be at that path, logs the loss once and
+    /// returns true.
     pub fn confirm_loss(&mut self, id: FileId, missed: &NamedFile) -> bool {
         let is_lost = self.named.get(&id) == Some(missed);
         if is_lost {

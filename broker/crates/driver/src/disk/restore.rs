@@ -1,8 +1,8 @@
 //! The file and bucket I/O for `corelogd restore`. The `restore` crate makes all the decisions.
 //!
 //! Each directory contains the file `restore.unfinished` until everything is durable. A broker rejects such a
-//! directory, and rerunning the restore empties it. The result is the same as for `corelogd recover`: a standalone
-//! broker, with a metadata snapshot for its first startup.
+//! directory, and a rerun of the restore empties the directory. The result is the same as for `corelogd recover`: a
+//! standalone broker, with a metadata snapshot for its first startup.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -31,7 +31,7 @@ use crate::process::start::{lock, make_directory};
 use crate::process::start_error::StartError;
 
 pub const UNFINISHED_FILE: &str = "restore.unfinished";
-/// A report for the operator that lists every partition's end and all losses. No broker reads it.
+/// A report for the operator. It lists every partition's end and all losses. No broker reads this file.
 pub const REPORT_FILE: &str = "restore.report";
 
 /// How many times a failed bucket request is retried. A restore issues many requests, and must not have to start over
@@ -43,7 +43,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug)]
 pub struct Restore {
     pub url: String,
-    /// The data directories to fill. The first one gets the metadata.
+    /// The data directories to fill. The metadata is written to the first one.
     pub directories: Vec<PathBuf>,
     pub point: PointChoice,
     pub topic: Option<String>,
@@ -182,7 +182,7 @@ fn begin(directories: &[PathBuf]) -> Result<(), StartError> {
         .try_for_each(|directory| clear(directory).map_err(|error| failed(directory, error)))
 }
 
-/// The entries of a directory, except the one that a freshly created file system has.
+/// A directory's entries, excluding the one entry that a freshly created file system contains.
 fn entries_of(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut paths =
         fs::read_dir(directory)?.map(|entry| Ok(entry?.path())).collect::<io::Result<Vec<_>>>()?;
@@ -223,7 +223,8 @@ fn finish(
         directory_count: request.directory_count,
         age: 1,
         number: STANDALONE,
-        // A secured cluster must get a key again, or the broker would serve its records without a login.
+        // If the cluster was secured, require a key again. Otherwise the broker would serve the records without a
+        // login.
         is_secured: restored.metadata.access().is_initialized(),
         files_cluster: request.cluster,
         generation: 1,

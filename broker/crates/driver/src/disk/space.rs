@@ -1,5 +1,5 @@
-//! Measures the data directories for the shards: free space every few seconds, and the total file size as often as can
-//! be done cheaply.
+//! Measures the data directories for the shards. Free space is measured every few seconds, and the total file size as
+//! often as is possible at low cost.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use crate::executor::command::{Command, ShardHandle};
 use crate::process::periodic_thread::PeriodicThread;
 
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Scanning all files may take at most 1/N of the elapsed time, where N is this value.
+/// Scanning all files may use at most 1/N of the elapsed time, where N is this value.
 const WALK_SHARE: u32 = 200;
 
 /// Reports the measurements to all shards now, and then periodically from a thread.

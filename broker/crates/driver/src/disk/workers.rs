@@ -2,7 +2,8 @@
 //! task. Reads and writes use direct I/O and are at most 1 MiB each.
 //!
 //! Directory operations (creating folders, listing, removing) always run on the blocking pool. A request that has
-//! started is always awaited, even during an abort, because memory that the kernel reads must outlive the write.
+//! started is always awaited, even during an abort, because a write's buffer must stay valid for as long as the kernel
+//! reads it.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -47,8 +48,8 @@ pub async fn work(core: Rc<Core>) {
                 DiskDone::Failed(error)
             }
         };
-        // Yield if needed before reporting a read. Dozens of reads may complete at once, and the shard verifies the
-        // bytes of each, which would hold up other work.
+        // Yield if needed before reporting a read. Dozens of reads may complete at once, and verifying all their bytes
+        // in a row would hold up the shard's other work.
         if matches!(request, DiskRequest::Read { .. }) {
             yield_if_due().await;
         }
@@ -156,7 +157,8 @@ async fn close(core: &Core, file: FileId) -> Outcome {
     // The table must hold the only reference. Otherwise a request for this file is still in flight.
     let open = Rc::into_inner(open).ok_or(DiskError::Io)?;
 
-    // The last close of a replaced file frees its blocks, which takes milliseconds, so keep it off the shard's thread.
+    // The last close of a replaced file frees its blocks, which takes milliseconds, so that close must not run on the
+    // shard's thread.
     let last = open.direct.as_fd().try_clone_to_owned();
     open.direct.close().await.map_err(disk_error)?;
     let (reclaimer, path) = (core.with(|inner| inner.disks.reclaimer.clone()), open.path);
@@ -223,7 +225,7 @@ async fn zero(core: &Core, file: FileId, position: u64, len: usize) -> Outcome {
     Ok(DiskDone::Done)
 }
 
-/// Returns `len` zeros for a write, at most [`IO_BYTES_MAX`].
+/// Returns a buffer of `len` zeros for a write. The length is at most [`IO_BYTES_MAX`].
 fn zeros(core: &Core, len: usize) -> WriteBytes {
     // Use unregistered memory, because registered memory is reserved for write groups.
     let allocate = || Buffer::unregistered(IO_BYTES_MAX);
@@ -313,7 +315,7 @@ async fn open_folder(core: &Core, path: &Path) -> Result<std::fs::File, DiskErro
     }
 }
 
-/// Creates a folder below `root` with its parents, and makes all their directory entries durable.
+/// Creates a folder and any missing parents below `root`, and makes all their directory entries durable.
 fn make_folder(root: &Path, path: &str) -> io::Result<()> {
     let full = root.join(path);
     identity::make_private_folder(&full)?;
@@ -372,7 +374,8 @@ pub async fn probe(directory: &Path) -> io::Result<()> {
     file.close().await
 }
 
-/// Spawns [`DISK_CALLS_MAX`] workers, which is more than a device needs. Additional requests wait in the queue.
+/// Spawns [`DISK_CALLS_MAX`] workers. That is more concurrency than a device needs. Additional requests wait in the
+/// queue.
 pub fn spawn_workers(core: &Rc<Core>) {
     for _ in 0..DISK_CALLS_MAX {
         spawn(work(Rc::clone(core)));

@@ -1,4 +1,4 @@
-//! Carries a shard's requests to the broker's bucket thread, and the results back.
+//! Passes a shard's requests to the broker's bucket thread, and passes the results back.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The clock that gives a shard the time of each step.
+//! The clock that supplies the current time for each of a shard's steps.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

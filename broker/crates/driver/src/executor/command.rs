@@ -1,4 +1,5 @@
-//! Commands from the thread that owns the broker to the shards' executors, and the reports that they send back.
+//! Commands that the broker's owning thread sends to the shards' executors, and the reports that the executors send
+//! back.
 
 use std::collections::VecDeque;
 use std::io::{
@@ -26,7 +27,7 @@ use crate::disk::file_watch::NamedFile;
 use crate::net::accept::Protocol;
 use crate::net::connections::Stream;
 
-/// Commands from the thread that owns the [`Driver`](crate::Driver), and from its other threads.
+/// Commands from the thread that owns the [`Driver`](crate::Driver), and from the driver's other threads.
 #[derive(Debug)]
 pub enum Command {
     /// Accept connections, now that all shards have recovered.
@@ -57,7 +58,7 @@ pub enum Command {
     Delays(crate::Delays),
     /// Free bytes of each data directory.
     SpaceMeasured(Vec<corelog_shard::event::DirectoryMeasure>),
-    /// Asks for the open files whose paths are due for a check. The reply echoes the number.
+    /// Asks for the open files whose paths are due for a check. The reply echoes the number in this command.
     ListFiles(usize, mpsc::Sender<(usize, Vec<(FileId, NamedFile)>)>),
     /// A listed file is no longer at its path. The shard itself may have moved the file in the meantime.
     FileMissed(FileId, NamedFile),
@@ -71,7 +72,7 @@ pub enum Command {
         /// The time that the connection spent on the handshake thread.
         handshake: std::time::Duration,
     },
-    /// The result of this shard's connection attempt, sent by the handshake thread.
+    /// The result of this shard's connection attempt. The handshake thread sends this command.
     Dialed(DialId, Option<Stream>),
     /// The result of `Effect::Verify`, sent by the handshake thread.
     Verified(Conn, Verdict),

@@ -45,7 +45,7 @@ use crate::net::preambles::PendingPreambles;
 use crate::net::tls::CIPHERTEXT_BYTES;
 use crate::process::audit::AuditLog;
 
-/// Lifecycle of a shard, as the driver sees it.
+/// A shard's lifecycle state, as the driver sees it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Life {
     Recovering,
@@ -64,9 +64,9 @@ pub struct Core {
 pub struct Inner {
     machine: Box<dyn Machine>,
     pub memory: DmaMemory,
-    /// The buffer that all connections receive into, unless the shard specifies another.
+    /// The buffer into which all connections receive data, unless the shard specifies another buffer.
     pub receive: Slot,
-    /// The buffer that all TLS connections receive into before decrypting.
+    /// The buffer into which all TLS connections receive their ciphertext.
     pub ciphertext: Box<[u8; CIPHERTEXT_BYTES]>,
     /// The handle to the handshake thread. Present if the broker has a cluster key, in which case every connection goes
     /// through that thread.
@@ -91,7 +91,7 @@ pub struct Inner {
     lifecycle: Lifecycle,
     step_timer: StepTimer,
     effects: Effects,
-    /// Completions that occurred while an effect was being applied, queued for the next steps.
+    /// Completions that occurred while an effect was being applied. They are queued for the next steps.
     pub pending: VecDeque<Event>,
 }
 
@@ -156,7 +156,7 @@ impl Core {
         act(&mut self.inner.borrow_mut())
     }
 
-    /// Delivers one event, and all events that follow from it immediately.
+    /// Delivers one event, followed by all events that result from it immediately.
     pub fn deliver(&self, event: Event) {
         self.inner.borrow_mut().deliver(event);
     }
@@ -317,8 +317,8 @@ impl Inner {
         self.dials.clear();
     }
 
-    /// Stops accepting connections. The sockets are shut down rather than closed, because the accept task has a
-    /// duplicate of each.
+    /// Stops accepting connections. The sockets are shut down rather than closed, because the accept task holds a
+    /// duplicate descriptor for each socket.
     fn stop_accepting(&mut self) {
         for listener in self.listeners.drain(..) {
             if let Err(error) = SockRef::from(&listener).shutdown(Shutdown::Both) {
@@ -327,8 +327,8 @@ impl Inner {
         }
     }
 
-    /// Takes everything that holds a waker or a descriptor when the executor shuts down. The caller drops the result
-    /// after releasing the borrow.
+    /// Called when the executor shuts down. Takes everything that holds a waker or a descriptor. The caller drops the
+    /// result after releasing the borrow.
     pub fn take_resources(&mut self) -> impl Sized + use<> {
         let connections: Vec<Connection> = self.connections.drain().collect();
         (connections, std::mem::take(&mut self.dials), std::mem::take(&mut self.lifecycle.task))

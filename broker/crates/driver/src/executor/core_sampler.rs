@@ -1,5 +1,5 @@
-//! Samples how the kernel schedules a shard's thread: one system call per sample, whatever the load. Also passes the
-//! driver's counters to the shard, which serves status requests.
+//! Samples how the kernel schedules a shard's thread. Each sample costs one system call, regardless of the load. Also
+//! passes the driver's counters to the shard, which serves status requests.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -34,8 +34,8 @@ pub async fn sample_loop(core: Rc<Core>) {
         let (sums, elapsed) = (read(), sampled_at.elapsed());
         let [busy, waited, wake_ups] = [0, 1, 2].map(|at| sums[at].saturating_sub(before[at]));
         (before, sampled_at) = (sums, sampled_at + elapsed);
-        // The time during which the process or virtual machine was paused does not show up as run queue time. Detect it
-        // from how late the timer fired instead.
+        // A pause of the process or the virtual machine does not show up as run queue time, so detect it by measuring
+        // how late the timer fired.
         let late = elapsed.saturating_sub(INTERVAL).as_nanos() as u64;
         core.deliver(Event::CoreSampled(CoreSample {
             elapsed: Nanos(elapsed.as_nanos() as u64),

@@ -34,7 +34,7 @@ impl ShardCounters {
 pub struct DriverCounters {
     /// The shard runs on epoll and threads, not on io_uring.
     pub io_threads: bool,
-    /// The CPU time of the longest step in the last 30 to 60 s, including its sends.
+    /// The CPU time of the longest step in the last 30 to 60 s. The time includes the step's sends.
     pub step_longest_us: u64,
     /// Steps that took more than 5 ms of CPU time.
     pub steps_long: u64,

@@ -1,7 +1,7 @@
 //! A shard's event loop. It is the only code that reads connections and cross-shard messages, runs the shard's turns,
 //! and puts the thread to sleep.
 //!
-//! A lone durable record takes three passes, and six system calls:
+//! Making a single record durable takes three passes and six system calls:
 //!
 //! ```text
 //! 1. epoll_wait, recv ─▶ Received, Turn ─▶ io_uring_enter submits the write, and waits
@@ -22,7 +22,7 @@ use crate::net::accept::Protocol;
 use crate::net::connections::Priority;
 use crate::net::readiness::{self, Ready};
 
-/// Runs until the shard is dead, and the kernel no longer uses its memory and files.
+/// Runs until the shard is dead and the kernel has stopped using the shard's memory and files.
 pub async fn run(core: Rc<Core>) {
     let reactor = Reactor::current();
     let mut is_busy = false;
@@ -41,7 +41,7 @@ pub async fn run(core: Rc<Core>) {
         core.with(Inner::serve_schedule);
         let mut are_tasks_idle = reactor.run_tasks().await;
 
-        // Large transfers come last, and run while the disk is busy with this pass's write groups.
+        // Serve large transfers last, so that they run while the disk is busy with this pass's write groups.
         for priority in [Priority::Link, Priority::Backlog] {
             if core.with(|inner| inner.connections.has_ready_in(priority)) {
                 reactor.submit();
@@ -74,7 +74,7 @@ impl Inner {
         });
     }
 
-    /// Serves each source of input for its own time quantum, so that no source can starve another.
+    /// Serves each input source for a separate time quantum, so that no source can starve another.
     fn serve_input(&mut self) {
         self.serve_quantum(
             |inner| inner.mailbox.take_next(),
@@ -119,7 +119,7 @@ impl Inner {
         }
     }
 
-    /// Runs after the input has been served, so that the write groups of the shard's turn include the records from all
+    /// Runs after the input has been served, so that the write groups that the turn closes include the records from all
     /// connections.
     fn serve_schedule(&mut self) {
         if self.schedule.take_due_deadline() {

@@ -9,7 +9,7 @@ use corelog_base::io::task::Task;
 
 use super::command::{Command, ShardHandle};
 
-/// With this niceness, the thread gets a tenth of the time on a core that it shares with a busy shard.
+/// With this niceness, the thread receives a tenth of a core's time if it shares that core with a busy shard.
 const NICENESS: i32 = 10;
 
 /// The thread exits when its sender is dropped.
@@ -24,8 +24,8 @@ impl Helper {
     pub fn start(index: usize, shard: ShardHandle) -> io::Result<Self> {
         let (tasks, queue) = mpsc::channel::<Task>();
         let work = move || {
-            // SAFETY: the call takes no pointer. On Linux it affects only this thread, which still works if the call
-            // fails.
+            // SAFETY: the call takes no pointer. On Linux it affects only this thread, and the thread still works if
+            // the call fails.
             unsafe { libc::nice(NICENESS) };
 
             for task in queue {

@@ -47,14 +47,14 @@ impl ChosenIo {
         }
     }
 
-    /// After a fallback, returns the reason and how to enable io_uring.
+    /// After a fallback, returns a message that states the reason and explains how to enable io_uring.
     pub fn warning(&self) -> Option<String> {
         let Self::Fallback(Finding { sentence, .. }) = self else { return None };
         Some(format!("I/O runs on threads, which is just as durable but slower. {sentence}"))
     }
 
-    /// Starts one executor for each entry of `cores`. Also returns the backend that they use, because starting them may
-    /// still cause a fallback to threads.
+    /// Starts one executor for each entry of `cores`. Also returns the backend that they use, because the driver may
+    /// still fall back to threads while starting them.
     pub(crate) fn start_executors(
         &self,
         config: &Config,
@@ -72,8 +72,8 @@ impl ChosenIo {
         let backend = self.backend();
         match IdleExecutor::start_all(cores, backend, config) {
             Ok(executors) => Ok((backend, executors)),
-            // All of a user's processes share one locked-memory limit for their rings, so only an actual attempt shows
-            // whether this broker's rings fit.
+            // The rings of all of a user's processes count against one locked-memory limit, so only an actual attempt
+            // shows whether this broker's rings fit.
             Err(error) if backend == IoBackend::IoUring => {
                 let finding = Finding::of_io_uring_error(&error);
                 Self::fall_back(config.runtime.io, finding)?.start_executors(config, cores)

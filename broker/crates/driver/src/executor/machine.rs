@@ -1,5 +1,5 @@
-//! The interface of the state machine that the driver runs. The product has one, [`Shard`]; the driver's own tests use
-//! a simpler one.
+//! The interface of the state machine that the driver runs. In production that is always [`Shard`]. The driver's own
+//! tests use a simpler state machine.
 
 use corelog_base::io::time::Now;
 use corelog_log::LogCounters;

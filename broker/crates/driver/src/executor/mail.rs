@@ -1,7 +1,7 @@
 //! Messages from one shard's executor to another's.
 //!
-//! A mailbox signals through an eventfd in its shard's epoll instance. A message therefore wakes the shard from any
-//! wait that a request would.
+//! A mailbox signals through an eventfd in its shard's epoll instance. A message therefore wakes the shard whenever a
+//! request would wake it.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,14 +24,15 @@ pub enum Mail {
     Message(Box<ShardMessage>),
 }
 
-/// One shard's incoming messages, and its means of sending to the other shards. Messages from the same sender stay in
-/// order.
+/// Receives one shard's messages, and sends that shard's messages to the other shards. Messages from the same sender
+/// stay in order.
 pub struct Mailbox {
     shard: ShardId,
     incoming: mpsc::Receiver<(ShardId, Mail)>,
     /// One recipient for each shard, including this shard.
     recipients: Arc<[Recipient]>,
-    /// Whether messages may be waiting. A signal sets this flag, and finding the mailbox empty clears it.
+    /// Whether messages may be waiting. The flag is set on each signal, and is cleared when the mailbox turns out to be
+    /// empty.
     may_have_mail: bool,
 }
 
@@ -95,8 +96,8 @@ impl Mailbox {
             return None;
         }
         let next = self.incoming.try_recv().or_else(|_| {
-            // Clear the flag and check again. A sender that saw the flag still set did not signal, and the swap
-            // guarantees that the second check sees that sender's message.
+            // Clear the flag and check again. If a sender saw the flag while it was still set, that sender did not
+            // signal. The swap guarantees that the second check finds its message.
             self.own().is_signaled.swap(false, Ordering::SeqCst);
             self.incoming.try_recv()
         });

@@ -1,7 +1,7 @@
 //! The pool of buffers that the state machines borrow: DMA memory in power-of-two size classes, each with a free list.
 //!
-//! Buffers come from the executor's registered memory while it lasts, and then from the heap. A freed buffer stays in
-//! its free list, until the idle buffers together exceed `IDLE_BYTES_MAX`, or until it has been unused for a long time.
+//! Buffers come from the executor's registered memory or, once that runs out, from the heap. A freed buffer stays in
+//! its free list until it has been unused for a long time, or until the idle buffers together exceed `IDLE_BYTES_MAX`.
 //!
 //! A disk read returns its own buffer. A slot adopts that buffer in place of its block, so that the bytes reach the
 //! socket without a copy. In the same way, a slot keeps the vector in which bytes arrived from another shard.
@@ -13,8 +13,8 @@ use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 /// The limit on idle bytes across all size classes. The memory budget does not count idle bytes, so they must stay
 /// small relative to the budget.
 const IDLE_BYTES_MAX: usize = 24 << 20;
-/// How many bytes of each class one call to [`DmaMemory::free_unused`] frees, or one block if that is larger. This
-/// keeps the call short.
+/// One call to [`DmaMemory::free_unused`] frees up to this many bytes from each class, or a single block if the block
+/// is larger. This limit keeps the call short.
 const FREED_BYTES_MAX: usize = 1 << 20;
 
 /// The memory of a slot.
@@ -162,7 +162,7 @@ impl DmaMemory {
     }
 
     /// Frees some of the blocks that have been idle since the last call. Otherwise each class would keep the blocks
-    /// from its largest burst, and disk reads would find no registered memory.
+    /// from its largest burst, and no registered memory would be left for disk reads.
     pub fn free_unused(&mut self) {
         self.idle.free_unused();
     }
@@ -224,7 +224,7 @@ impl DmaMemory {
     }
 
     /// Counts a connection's TLS buffers, which are allocated outside the pool, as used memory. `bytes` is their
-    /// current size. `counted` is the size that was counted before, and is updated.
+    /// current size. `counted` holds the previously counted size, and this call updates it.
     #[inline]
     pub fn count_external(&mut self, counted: &mut usize, bytes: usize) {
         self.used_bytes = self.used_bytes - *counted + bytes;
@@ -247,8 +247,8 @@ impl Memory for DmaMemory {
     }
 
     fn move_in(&mut self, bytes: Vec<u8>) -> Piece {
-        // Callers reserve memory by length. A vector with a lot of spare capacity would use more than that, so it is
-        // copied.
+        // Callers reserve memory by length. A vector with a lot of spare capacity would use more than the reserved
+        // amount, so copy such a vector.
         let (len, capacity) = (bytes.len(), slot_bytes(bytes.capacity()));
         if capacity > slot_bytes(len) {
             return self.copy_in(&bytes);

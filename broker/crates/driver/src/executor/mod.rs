@@ -1,4 +1,4 @@
-//! The thread of one shard: the loop around `Shard::step`, and its memory, clock and messages.
+//! The thread of one shard: the loop around `Shard::step`, together with the shard's memory, clock and messages.
 //!
 //! Start reading at `event_loop`. `core` holds the state and applies the effects of each step. `tasks` handles startup
 //! and shutdown.

@@ -45,7 +45,7 @@ impl Schedule {
         self.deadline
     }
 
-    /// Returns true if the shard's deadline has passed, and clears it.
+    /// Returns true if the shard's deadline has passed, and in that case clears the deadline.
     pub fn take_due_deadline(&mut self) -> bool {
         self.deadline.take_if(|deadline| *deadline <= Instant::now()).is_some()
     }

@@ -14,16 +14,16 @@ use super::tasks::{
 use crate::config::Config;
 use crate::process::periodic_thread::wait_finished;
 
-/// A thread whose executor has all the kernel resources it needs and is waiting for its shard. Dropping this value
-/// makes the thread exit.
+/// A thread whose executor has acquired all its kernel resources and is now waiting for a shard to run. Dropping this
+/// value makes the thread exit.
 pub struct IdleExecutor {
     setup: mpsc::Sender<Setup>,
     thread: JoinHandle<()>,
 }
 
 impl IdleExecutor {
-    /// Starts one executor for each entry in `cores`, pinned if the entry has a core. On error, any executors that had
-    /// started have exited and released their descriptors.
+    /// Starts one executor for each entry in `cores`, and pins it if the entry names a core. If this returns an error,
+    /// all executors that were already started have exited and released their descriptors.
     pub fn start_all(
         cores: &[Option<usize>],
         backend: IoBackend,
@@ -62,7 +62,8 @@ impl IdleExecutor {
         let (setup, setups) = mpsc::channel::<Setup>();
 
         let work = move || {
-            // Declare the reporter first, so that it is dropped, and sends its report, only after the executor is gone.
+            // Declare the reporter first, so that it is dropped last. It then sends its report only after the executor
+            // is gone.
             let mut end_reporter = None;
             let run = async {
                 _ = result_sender.send(Ok(()));

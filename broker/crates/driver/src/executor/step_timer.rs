@@ -1,15 +1,15 @@
 //! Measures the CPU time of the longest steps. Wall time would also include the time used by other processes.
 //!
 //! Reading the CPU time is a system call, which is too slow to do for every step. A recent reading therefore stands in
-//! for the start of a step. The CPU time is read at the end of a step only if its wall time shows that it could be the
-//! longest.
+//! for the start of a step. The CPU time is read at the end of a step only if the step's wall time shows that it could
+//! be the longest step.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
 use super::counters::DriverCounters;
 
-/// The CPU time is read again before a step if the thread may have worked this long since the last reading. A step's
-/// time is therefore overestimated by at most about this much.
+/// If the thread may have worked this long since the last reading, the CPU time is read again before the next step. A
+/// step's time is therefore overestimated by at most about this much.
 const UNREAD_WORK_MAX: Nanos = Nanos::from_millis(1);
 /// The CPU time that is assumed for the system calls between two steps.
 const WORK_BETWEEN_STEPS: Nanos = Nanos(20_000);

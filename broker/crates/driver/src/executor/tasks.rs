@@ -1,5 +1,5 @@
-//! The tasks on one shard's executor, from its first event to its last, and the loop that receives commands from the
-//! thread that started the broker.
+//! The tasks that run on one shard's executor, from the shard's first event to its last. This includes the loop that
+//! receives commands from the thread that started the broker.
 
 use std::future::poll_fn;
 use std::rc::Rc;
@@ -108,7 +108,7 @@ pub async fn run(setup: Setup) {
 
     drop(core.with(|inner| inner.take_resources()));
     workers::close_all(&core).await;
-    // glommio never drops a task that is asleep when its executor exits, which would leak the shard's memory and
+    // glommio never drops a task that is asleep when the executor exits. Such a task would leak the shard's memory and
     // descriptors.
     for task in tasks {
         task.cancel().await;
@@ -117,7 +117,7 @@ pub async fn run(setup: Setup) {
 }
 
 /// Executes commands until [`Command::Exit`], and then stops the shard. Its queued disk requests are dropped, and the
-/// results of those in flight are not reported.
+/// results of in-flight requests are not reported.
 async fn command_loop(
     core: Rc<Core>,
     mut wake_socket: Socket,

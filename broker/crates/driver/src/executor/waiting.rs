@@ -7,7 +7,8 @@ use std::task::{Context, Poll, Waker};
 pub struct WaitingTask(Option<Waker>);
 
 impl WaitingTask {
-    /// Registers the current task for the next [`Self::wake`]. Always returns `Pending`, for the task's poll to return.
+    /// Registers the current task for the next [`Self::wake`]. Always returns `Pending`, which the task can return from
+    /// its own poll.
     pub fn wait<T>(&mut self, cx: &Context<'_>) -> Poll<T> {
         match &self.0 {
             Some(waker) if waker.will_wake(cx.waker()) => {}

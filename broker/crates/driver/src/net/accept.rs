@@ -31,11 +31,11 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 const UNACKNOWLEDGED_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// A socket accepts no more data while this many bytes are waiting for the peer's window (`TCP_NOTSENT_LOWAT`).
-/// Otherwise the shard would copy up to 4 MiB into the kernel for each frozen consumer, outside its budget. Bytes in
-/// flight do not count.
+/// Otherwise the shard would copy up to 4 MiB into the kernel for each frozen consumer, and that memory would be
+/// outside the shard's budget. Bytes in flight do not count.
 const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
-/// Backoff before offering a socket again to a handshake thread that has fallen behind.
+/// How long to wait before offering a socket to the handshake thread again, if that thread has fallen behind.
 const GATE_PAUSE: Duration = Duration::from_millis(1);
 
 const DISPLACED: &str = "too many connections without a preamble, and this address has the most: \
@@ -153,8 +153,8 @@ async fn pass_to_gate(gate: &GateHandle, mut arrival: Arrival) {
 
 fn route(core: &Core, preamble: Preamble, socket: OwnedFd, peer: SocketAddr, config: AcceptConfig) {
     let wanted = usize::from(preamble.shard.0);
-    // A client may send `ShardId::ANY`, or a shard number from when the broker had more shards. In both cases this
-    // shard serves the client.
+    // A client may send `ShardId::ANY`, or a shard number that dates from a time when the broker had more shards. In
+    // both cases this shard serves the client.
     if wanted == config.shard || wanted >= config.shards {
         return core.with(|inner| inner.open_plain(socket, Protocol::Native, peer));
     }
@@ -211,7 +211,7 @@ async fn read_preamble(
                         .map(|_| refused("no preamble in time"));
                 }
             }
-            // A wrong first byte identifies another protocol, which may never send 16 bytes.
+            // A wrong first byte indicates another protocol, whose client may never send 16 bytes.
             if !PREAMBLE_MAGIC.starts_with(&bytes[..have.min(PREAMBLE_MAGIC.len())]) {
                 break;
             }

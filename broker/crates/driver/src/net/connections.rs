@@ -1,4 +1,5 @@
-//! One shard's connections: where their next bytes are read into, and which bytes are still to be sent.
+//! One shard's connections. Tracks the buffer into which each connection reads next, and the bytes that it has yet to
+//! send.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -16,15 +17,17 @@ use crate::executor::memory::DmaMemory;
 /// The most pieces sent in one system call. A step produces few replies, and Linux accepts up to 1,024 pieces.
 const PIECES_PER_SEND: usize = 64;
 
-/// The most bytes that a connection receives or sends before yielding to other work, about 0.1 ms of copying.
+/// The most bytes that a connection receives or sends before yielding to other work. Copying this many bytes takes
+/// about 0.1 ms.
 pub const TRANSFER_BYTES_MAX: usize = 128 << 10;
 
-/// The most connections in a lingering close at one time. They count toward no other limit.
+/// The maximum number of connections that may be in a lingering close at once. These connections count toward no other
+/// limit.
 const LINGERING_MAX: usize = 256;
 
-/// Memory limit for the incomplete TLS records of one shard. Above it, receiving part of a record no longer counts as
-/// progress, so slow connections time out. The limit applies to all connections together, because these bytes are not
-/// charged to any account.
+/// Memory limit for the incomplete TLS records of one shard. Above this limit, receiving part of a record no longer
+/// counts as progress, so slow connections time out. The limit applies to all connections together, because these bytes
+/// are not charged to any account.
 const INCOMPLETE_RECORD_BYTES_MAX: usize = 2 << 20;
 
 /// Where the next bytes of a connection go.
@@ -49,7 +52,8 @@ pub enum Input {
 }
 
 impl Input {
-    /// Reads from the socket without blocking, and notes whether that emptied it. End of stream is an error.
+    /// Reads from the socket without blocking, and notes whether the read emptied the socket. End of stream is an
+    /// error.
     fn receive(&mut self, socket: &OwnedFd, target: &mut [u8]) -> io::Result<usize> {
         let room = target.len();
         match recv(socket, target, RecvFlags::DONTWAIT) {
@@ -72,8 +76,8 @@ impl Input {
 /// Result of reading from a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Received {
-    /// This many bytes were written to the target. 0 means that the bytes from the socket did not complete a TLS record
-    /// with data.
+    /// This many bytes were written to the target. The count is 0 if the socket returned bytes, but no complete TLS
+    /// data record is available yet.
     Bytes(usize),
     /// The connection has no input. New input will trigger an event.
     Nothing,
@@ -81,7 +85,7 @@ pub enum Received {
     Ended,
 }
 
-/// A connection that is ready for a shard, having completed any handshake and preamble.
+/// A connection that has completed any handshake and preamble, and is ready for a shard.
 #[derive(Debug)]
 pub struct Stream {
     pub socket: OwnedFd,
@@ -106,9 +110,9 @@ struct Outgoing {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Flushed {
     Empty,
-    /// The socket has taken part of the queue, and may take more right away.
+    /// The socket has accepted part of the queue, and may accept more immediately.
     Partly,
-    /// The socket's send buffer is full. An event will signal when it has space.
+    /// The socket's send buffer is full. An event will signal when the buffer has space again.
     Blocked,
     /// The connection is broken. Its queue was discarded, but the bytes that it has received can still be read.
     Broken,
@@ -126,11 +130,12 @@ pub struct Connection {
     transfer_priority: Priority,
     queue: VecDeque<Outgoing>,
     tls: Option<Box<Tls>>,
-    /// Sends that are fully encrypted, but whose ciphertext the kernel has not taken yet.
+    /// The number of sends that are fully encrypted, but whose ciphertext the kernel has not accepted yet.
     encrypted_sends: u32,
     /// Bytes of the TLS buffers that the memory pool counts as used.
     counted_bytes: usize,
-    /// Whether bytes were transferred since the last [`Connections::take_progress`] without the shard getting an event.
+    /// True if bytes were transferred since the last [`Connections::take_progress`], but the shard received no event
+    /// about them.
     has_progressed: bool,
 }
 
@@ -205,7 +210,7 @@ impl Connection {
         _ = socket2::SockRef::from(&self.socket).set_linger(Some(std::time::Duration::ZERO));
     }
 
-    /// Queues the pieces of one send, and takes over their references.
+    /// Queues the pieces of one send, and takes ownership of their buffer references.
     pub fn enqueue(&mut self, pieces: &[Piece], memory: &mut DmaMemory) {
         for (index, piece) in pieces.iter().enumerate() {
             memory.lend(piece.slot);
@@ -238,8 +243,8 @@ impl Connection {
 
     /// Drops all unsent bytes after a failed send. Returns the number of sends that they belong to.
     fn discard_output(&mut self, memory: &mut DmaMemory) -> u32 {
-        // Shut down the socket, so that whatever the send error was, reads return the bytes that have already arrived
-        // and then end.
+        // Shut down the socket. Whatever the send error was, reads will then return the bytes that have already
+        // arrived, followed by the end of the stream.
         _ = socket2::SockRef::from(&self.socket).shutdown(Shutdown::Both);
         self.input = Input::Ended;
 
@@ -273,8 +278,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Encrypts and sends queued data. More data is encrypted only once the kernel has taken all earlier ciphertext,
-    /// which is also when a send counts as complete.
+    /// Encrypts and sends queued data. More data is encrypted only once the kernel has accepted all earlier ciphertext.
+    /// A send counts as complete at the same point.
     fn flush_encrypted(
         &mut self,
         memory: &mut DmaMemory,
@@ -362,8 +367,8 @@ fn advance(queue: &mut VecDeque<Outgoing>, mut taken: usize, memory: &mut DmaMem
 pub enum Priority {
     /// New input has arrived.
     New,
-    /// Like `Backlog`, but for a link to another broker. Links have their own queue because a large transfer on a link
-    /// holds up the small write groups of all clients.
+    /// Like `Backlog`, but for a link to another broker. Links have their own queue because, until a large transfer on
+    /// a link finishes, it holds up the small write groups of all clients.
     Link,
     /// Input or output was left over, or the connection must close.
     Backlog,
@@ -376,8 +381,8 @@ pub struct Connections {
     free: Vec<u32>,
     /// One queue for each [`Priority`].
     ready: [VecDeque<Conn>; 3],
-    /// Counts the lingering connections. Each closed connection whose last reply may still be in transit holds one
-    /// reference.
+    /// Counts the lingering connections. A closed connection holds one reference for as long as its last reply may
+    /// still be in transit.
     lingering: Rc<()>,
 }
 
@@ -432,7 +437,7 @@ impl Connections {
         }
     }
 
-    /// Called when the socket has new input. If `input` is `None`, the socket has space to send instead.
+    /// Called when the socket has new input. If `input` is `None`, the socket has become writable instead.
     pub fn on_ready(&mut self, conn: Conn, input: Option<Input>) {
         let Some(connection) = self.get(conn) else { return };
         if let Some(input) = input {
@@ -440,7 +445,7 @@ impl Connections {
         }
         match connection.reading {
             Reading::Shared if input.is_some() => self.push_ready(conn, Priority::New),
-            // The bytes continue a large request.
+            // These bytes are the continuation of a large request.
             Reading::Target(_) if input.is_some() => self.push_transfer(conn),
             _ if connection.has_queue() => self.push_transfer(conn),
             _ => {}
@@ -458,14 +463,14 @@ impl Connections {
         self.push_transfer(conn);
     }
 
-    /// Gives the transfers of a link to another broker priority over those of clients.
+    /// Marks a connection as a link to another broker, so that its transfers have priority over client transfers.
     pub fn prioritize(&mut self, conn: Conn) {
         if let Some(connection) = self.get(conn) {
             connection.transfer_priority = Priority::Link;
         }
     }
 
-    /// Queues a connection for the next part of a transfer, or for its close.
+    /// Queues a connection, so that the event loop continues its transfer or closes it.
     pub fn push_transfer(&mut self, conn: Conn) {
         if let Some(priority) = self.get(conn).map(|connection| connection.transfer_priority) {
             self.push_ready(conn, priority);
@@ -521,10 +526,11 @@ impl Connections {
         found
     }
 
-    /// Returns the connections that have made progress since the last call, and lets those with unsent bytes try again.
+    /// Returns the connections that have made progress since the last call, and lets connections with unsent bytes
+    /// retry their sends.
     ///
-    /// The kernel signals that a socket is writable only when much of its buffer is free, which takes too long on a
-    /// slow link.
+    /// The kernel signals that a socket is writable only when much of its buffer is free. On a slow link, waiting for
+    /// that signal would take too long.
     pub fn take_progress(&mut self) -> Vec<Conn> {
         let mut progressed = Vec::new();
         let mut sending = Vec::new();
@@ -538,7 +544,7 @@ impl Connections {
         progressed
     }
 
-    /// The connections that the peer has closed but that are paused, so no read will detect the close.
+    /// The paused connections that the peer has closed. Because they are paused, no read will detect the close.
     pub fn paused_and_ended(&self) -> Vec<Conn> {
         let is_chosen = |it: &Connection| it.reading == Reading::Paused && it.input == Input::Ended;
         let chosen = (0..)
@@ -547,9 +553,9 @@ impl Connections {
         chosen.map(|(index, entry)| Conn { index, generation: entry.generation }).collect()
     }
 
-    /// Closes the connections that are stuck in the middle of a TLS record, meaning that more than `stalls_max`
-    /// consecutive calls have seen no progress. Calls made while the shard is not reading the connection do not count.
-    /// Returns the number of connections closed.
+    /// Closes the connections that are stuck in the middle of a TLS record. A connection is stuck if it has made no
+    /// progress during more than `stalls_max` consecutive calls to this method. A call counts only if the shard is
+    /// reading the connection at the time. Returns the number of connections closed.
     pub fn close_stalled(&mut self, stalls_max: u32) -> u64 {
         let sessions =
             self.entries.iter().filter_map(|entry| entry.connection.as_ref()?.tls.as_ref());

@@ -1,7 +1,7 @@
 //! Opens connections to other brokers: connects, sends the preamble, and passes the socket to the shard. With a cluster
 //! key, the handshake thread (`gate`) takes the connected socket and sends the preamble inside TLS.
 //!
-//! If the shard no longer wants a connection when it is established, the shard closes it.
+//! If a connection is no longer needed by the time it is established, the shard closes it.
 
 use std::future::poll_fn;
 use std::io::{

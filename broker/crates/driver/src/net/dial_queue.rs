@@ -9,8 +9,8 @@ use corelog_protocol::ids::{BrokerId, ShardId};
 
 use crate::executor::waiting::WaitingTask;
 
-/// The most connection attempts that one shard may have in flight. Any more are queued, so that a shard with many links
-/// to open does not exhaust the process's descriptors.
+/// The most connection attempts that one shard may have in flight. Additional attempts are queued, so that a shard with
+/// many links to open does not exhaust the process's descriptors.
 const DIALS_MAX: usize = 64;
 
 /// A requested connection.

@@ -32,13 +32,13 @@ struct BoundPort {
     first_shard: usize,
 }
 
-/// The name of the additional listener on each address.
+/// Maps each address to the name of its additional listener.
 #[derive(Debug, Default)]
 pub struct ListenerNames(Vec<(SocketAddr, ListenerName)>);
 
 impl FurtherPorts {
     /// # Errors
-    /// If a port is taken, or a node would get no port.
+    /// If a port is taken, or no port is left for a node.
     pub fn bind(config: &Config, shards: usize) -> Result<Self, StartError> {
         let mut further = Self::default();
         for listener in &config.listeners {
@@ -68,7 +68,8 @@ impl FurtherPorts {
         Ok(further)
     }
 
-    /// Binds consecutive ports, one per node. Either a single node has all the shards, or each node has one.
+    /// Binds consecutive ports, one per node. Either a single node represents all shards, or there is one node per
+    /// shard.
     fn bind_nodes(
         &mut self,
         listener: &Listener,
@@ -103,7 +104,8 @@ impl FurtherPorts {
     /// Starts listening, and hands over each socket together with its shard. The main ports must already be listening.
     ///
     /// # Errors
-    /// If another listener is using one of the ports, even one that belongs to this broker. See [`port::check`].
+    /// If another listener is using one of the ports, even if that listener belongs to this broker. See
+    /// [`port::check`].
     pub fn listen(
         self,
         mut serve: impl FnMut(usize, TcpListener, Protocol),

@@ -1,10 +1,11 @@
 //! Binds the ports for Kafka clients, and works out what the broker advertises to them.
 //!
-//! With one node per broker, the shards outside the pools share a port, and the kernel spreads the connections. With
-//! one node per shard, every shard has its own port, one higher than the previous shard's.
+//! With one node per broker, the shards outside the pools share a port, and the kernel distributes the connections
+//! among those shards. With one node per shard, every shard has its own port, one higher than the previous shard's.
 //!
-//! If another program is using the automatic port, the broker picks a different one, but only until it has served on
-//! the automatic port once. From then on clients rely on that port, which a file in the data directory records.
+//! If another program is using the automatic port, the broker picks a different port. That fallback ends once the
+//! broker has served on the automatic port, because clients rely on the port from then on. A file in the data directory
+//! records the port.
 
 use std::fs::{
     File, {self},
@@ -26,13 +27,13 @@ use crate::disk::identity::FILE_MODE;
 use crate::process::fatal::FatalReason;
 use crate::process::start_error::StartError;
 
-/// The offset of the automatic port from the broker's own. With the defaults, this gives Kafka's usual port.
+/// The distance from the broker's own port to the automatic port. With the defaults, the result is Kafka's usual port.
 pub const AUTO_PORT_DISTANCE: u16 = 9092 - PORT_DEFAULT;
 
 /// How many times to try finding consecutive free ports when the kernel chooses the first.
 const RANGE_ATTEMPTS: usize = 32;
 
-/// Holds the automatic port as text, if the broker has served on it.
+/// The file that stores the automatic port as text. It exists once the broker has served on that port.
 pub(crate) const CLAIM_FILE: &str = "kafka.port";
 
 /// The bound ports of a broker. They do not listen yet.
@@ -43,7 +44,7 @@ pub struct KafkaPorts {
     /// One address for each Kafka node.
     addresses: Vec<SocketAddr>,
     endpoint: KafkaEndpoint,
-    /// The file to write once the ports are listening. `None` unless this is the first time that the broker has its
+    /// The file to write once the ports are listening. It is set only the first time that the broker binds its
     /// automatic port.
     new_claim: Option<PathBuf>,
 }
@@ -54,8 +55,8 @@ impl KafkaPorts {
     /// Returns `None` if the listener is disabled. `directory` is the broker's first data directory.
     ///
     /// # Errors
-    /// If a port that the operator configured or that the broker used before is taken, or if a node would get no id or
-    /// port.
+    /// If a required port is taken, or if no id or port is left for a node. A port is required if the operator
+    /// configured it or the broker has used it before.
     pub fn bind(
         config: &Config,
         shards: usize,
@@ -68,7 +69,8 @@ impl KafkaPorts {
         let ordinary = config.ordinary_shards(shards);
         let (sockets, addresses) = match (config.kafka.listen, layout) {
             (Listen::Off, _) => return Ok(None),
-            // The automatic port always means one shared port, because validation rejects it with one node per shard.
+            // The automatic port always means one shared port, because validation rejects the automatic port when there
+            // is one node per shard.
             (Listen::Auto, _) if is_claimed => bind_shared(near, ordinary)?,
             (Listen::Auto, _) => bind_near(near, ordinary)?,
             (Listen::At(address), NodeLayout::Brokers) => bind_shared(address, ordinary)?,
@@ -140,7 +142,7 @@ fn bind_near(near: SocketAddr, shards: usize) -> Result<Bound, StartError> {
     })
 }
 
-/// Records the automatic port in a file. The file is not fsynced, because a power loss frees the port too.
+/// Records the automatic port in a file. The file is not fsynced, because a power loss also frees the port.
 fn write_claim(path: &Path, port: u16) -> io::Result<()> {
     let mut file =
         File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;
@@ -194,7 +196,7 @@ pub fn default_host(config: &Config, bound: IpAddr) -> String {
     let own_entry = named.iter().find(|broker| broker.number == cluster.broker);
     let native = Advertised::parse(&cluster.advertise)
         .or_else(|| Advertised::parse(&own_entry?.address))
-        // The native port's host name reaches the Kafka port only if both listen on the same interface.
+        // The native port's host name works for the Kafka port only if both ports listen on the same interface.
         .filter(|_| bound.is_unspecified() || bound == config.listen.ip());
     match native {
         Some(native) => native.host.into(),

@@ -1,8 +1,8 @@
 //! Resolves brokers' host names, both those in the configuration and those that brokers have registered in the
 //! metadata.
 //!
-//! A name that does not resolve is not a configuration error, because name servers fail and a new container gets its
-//! DNS entry late. Startup waits for the broker's own names, but continues without those of other brokers.
+//! A name that does not resolve is not a configuration error, because name servers can fail, and a new container's DNS
+//! entry can appear late. Startup waits for the broker's own names, but continues without the names of other brokers.
 //!
 //! A separate thread re-resolves all names periodically, because a container's address changes on every restart.
 //! Literal addresses are not re-resolved.
@@ -18,7 +18,7 @@ use crate::process::periodic_thread::PeriodicThread;
 
 /// How often names are resolved.
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
-/// The interval used during startup and for `STARTING_TIME` after it.
+/// The interval that applies during startup and for another `STARTING_TIME` afterwards.
 const STARTING_INTERVAL: Duration = Duration::from_secs(1);
 /// For this long after startup, name servers may still have missing or stale addresses for new containers.
 const STARTING_TIME: Duration = Duration::from_secs(60);
@@ -28,8 +28,8 @@ const ATTEMPTS_PER_WARNING: u64 = 30;
 /// Addresses of the cluster's brokers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BrokerAddresses {
-    /// The brokers in `[cluster]`, ordered by number, with `None` for a name that does not currently resolve. Empty if
-    /// there is no cluster.
+    /// The brokers in `[cluster]`, ordered by number. The address is `None` if the broker's name does not currently
+    /// resolve. Empty if there is no cluster.
     pub brokers: Vec<(BrokerId, Option<SocketAddr>)>,
     /// The address at which other brokers and clients reach this broker.
     pub advertise: SocketAddr,
@@ -62,7 +62,7 @@ pub fn resolve(
     Ok(BrokerAddresses { brokers, advertise })
 }
 
-/// The setting that gives this broker's address, and its `host:port`.
+/// The name of the setting that specifies this broker's address, together with the `host:port` value.
 fn own_entry(settings: &ClusterSettings) -> Option<(&'static str, String)> {
     if !settings.advertise.is_empty() {
         return Some(("cluster.advertise", settings.advertise.clone()));
@@ -72,7 +72,7 @@ fn own_entry(settings: &ClusterSettings) -> Option<(&'static str, String)> {
     Some(("cluster.brokers", own.address))
 }
 
-/// The `host:port` that this broker registers in the metadata. `None` if it is reached at a literal address.
+/// The `host:port` that this broker registers in the metadata. `None` if the broker's address is a literal IP address.
 pub fn own_name(settings: &ClusterSettings) -> Option<String> {
     own_entry(settings).map(|(_, text)| text).filter(|text| is_name(text))
 }
@@ -81,10 +81,11 @@ fn is_name(text: &str) -> bool {
     text.parse::<SocketAddr>().is_err()
 }
 
-/// If `cluster.broker` is 0 in a cluster, sets it to the number of the entry that has this broker's address.
+/// If a cluster is configured and `cluster.broker` is 0, finds the entry that matches this broker's address, and copies
+/// its number to `cluster.broker`.
 ///
 /// # Errors
-/// Unless exactly one entry in `cluster.brokers` resolves to `listen` on this host.
+/// Fails unless exactly one entry in `cluster.brokers` resolves to `listen` on this host.
 pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
     let named = config.cluster.named_brokers()?;
     if config.cluster.broker != 0 || named.is_empty() {
@@ -110,7 +111,7 @@ pub fn find_own_number(config: &mut Config) -> Result<(), ConfigError> {
     )))
 }
 
-/// Like [`find_own_number`], but waits while this broker's entry may be one whose name does not resolve yet.
+/// Like [`find_own_number`], but keeps waiting as long as an unresolved name could turn out to be this broker's entry.
 ///
 /// # Errors
 /// As [`find_own_number`].
@@ -201,8 +202,8 @@ impl WatchedNames {
 
     /// Resolves all names and returns the changed addresses. A broker without an address keeps its last known one.
     ///
-    /// `registered` has the names in the metadata. A registered name is used if the configuration has no name for that
-    /// broker, or has one that does not resolve.
+    /// `registered` lists the names from the metadata. A broker's registered name is used if its configured name is
+    /// missing or does not resolve.
     fn resolve_changed(
         &mut self,
         registered: Vec<(BrokerId, String)>,

@@ -1,7 +1,8 @@
 //! Derives connection limits from the process's open file limit. Clients must not use up the descriptors that the log
 //! needs: if no new segment can be created, all appends stop.
 
-/// The most descriptors for which the kernel's descriptor table is grown in advance. A table of this size takes 1 MiB.
+/// The kernel's descriptor table is grown in advance to hold at most this many descriptors. A table of this size uses
+/// 1 MiB.
 const RESERVED_DESCRIPTORS_MAX: u64 = 1 << 17;
 
 /// Raises the soft open file limit to the hard limit, which needs no privilege. Returns the resulting limit.
@@ -36,7 +37,7 @@ pub struct ConnectionLimits {
     /// The most connections that may be waiting to send their preamble. All shards together may use an eighth of the
     /// descriptors for such connections.
     pub preambles: usize,
-    /// The descriptors left for the logs after all shards' connections.
+    /// The number of descriptors that remain for the logs once all shards' connections are subtracted.
     pub log_files: u64,
 }
 

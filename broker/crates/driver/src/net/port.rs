@@ -1,4 +1,4 @@
-//! Binds a port of the broker, once per shard. The kernel distributes new connections between the sockets
+//! Binds one of the broker's ports, once per shard. The kernel distributes new connections between the sockets
 //! (`SO_REUSEPORT`).
 
 use std::collections::BTreeMap;
@@ -23,7 +23,8 @@ pub struct ReservedPorts {
 }
 
 impl ReservedPorts {
-    /// Reserves a port that is free, or that a broker listens on. With port 0 the kernel chooses. Returns the address.
+    /// Reserves a port. The port must either be free or have a broker listening on it. With port 0, the kernel chooses
+    /// a port. Returns the address.
     ///
     /// # Errors
     /// If the address cannot be bound.
@@ -37,7 +38,7 @@ impl ReservedPorts {
 }
 
 /// Binds the port, and retries for a while if it is in use. The kernel tears down a killed broker's io_uring rings only
-/// after its process has exited, and until then the rings keep the broker's listening sockets open.
+/// after the broker's process has exited, and until then the rings keep the broker's listening sockets open.
 pub fn bind_with_retry(
     address: SocketAddr,
     shards: usize,
@@ -53,9 +54,9 @@ pub fn bind_with_retry(
     }
 }
 
-/// Checks that no other process listens on the port, just before the broker's own sockets start to listen. Another
-/// broker that started at the same time may have bound the same port, and `SO_REUSEPORT` would silently share it
-/// between the two. Bound sockets that do not listen yet do not make this check fail.
+/// Checks that no other process listens on the port. Called just before the broker's own sockets start to listen.
+/// Another broker that started at the same time may have bound the same port, and `SO_REUSEPORT` would silently share
+/// it between the two. The check ignores sockets that are bound but not yet listening.
 ///
 /// # Errors
 /// If another process listens on `address`.
@@ -72,8 +73,8 @@ pub fn listen(socket: Socket) -> io::Result<TcpListener> {
 /// Binds the port once per shard.
 pub fn bind(address: SocketAddr, shards: usize) -> io::Result<(Vec<Socket>, SocketAddr)> {
     if address.port() != 0 {
-        // Sockets with `SO_REUSEPORT` would silently share the port with another broker. A first attempt without it
-        // detects that.
+        // Sockets with `SO_REUSEPORT` would silently share the port with another broker. To detect such a conflict,
+        // first bind without that option.
         drop(bind_one(address, false)?);
     }
     let first = bind_one(address, true)?;
@@ -87,7 +88,7 @@ pub fn bind(address: SocketAddr, shards: usize) -> io::Result<(Vec<Socket>, Sock
 
 fn bind_one(address: SocketAddr, share: bool) -> io::Result<Socket> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-    // Connections of an earlier process in TIME_WAIT do not block the port.
+    // Allow binding even if an earlier process has left connections in TIME_WAIT.
     socket.set_reuse_address(true)?;
     socket.set_reuse_port(share)?;
     socket.bind(&address.into())?;
@@ -114,8 +115,8 @@ mod tests {
             reserved.push(ports.reserve(address).expect("beside the broker"));
         }
 
-        // The kernel chooses among about 7,000 ports. If the reserved ports had been released, this loop would get one
-        // of them about 30 times.
+        // The kernel chooses among about 7,000 ports. If the reserved ports had been released, this loop would be
+        // assigned one of them about 30 times.
         for _ in 0..4_000 {
             let (_, chosen) = bind(any, 1).expect("a free port");
             assert!(!reserved.contains(&chosen), "{chosen}");

@@ -1,8 +1,8 @@
-//! Connections that have not sent their preamble yet. They are limited both in total and per address, and an abort
-//! closes them.
+//! Connections that have not sent their preamble yet. They are limited both in total and per address, and they are
+//! closed when the shard is aborted.
 //!
-//! A real client sends its preamble immediately, so when a limit is reached the oldest connection is evicted, and slow
-//! connections cannot lock clients out.
+//! When a limit is reached, the oldest connection is evicted. A real client sends its preamble immediately, so slow
+//! connections cannot lock real clients out.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -14,13 +14,13 @@ use std::task::Waker;
 pub struct PendingPreambles {
     count: usize,
     next_number: u64,
-    /// The wakers of the tasks that read the preambles, by the number of their connection. No inner map is empty.
+    /// The wakers of the tasks that read the preambles, keyed by connection number. No inner map is empty.
     by_address: BTreeMap<IpAddr, BTreeMap<u64, Waker>>,
 }
 
 impl PendingPreambles {
-    /// Returns the number assigned to a new connection. At a limit, evicts the oldest connection of the address that
-    /// has the most pending connections.
+    /// Returns the number assigned to a new connection. If a limit has been reached, evicts the oldest connection of
+    /// the address that has the most pending connections.
     pub fn register(&mut self, address: IpAddr, per_address_max: u32, max: usize) -> u64 {
         let own = self.by_address.get_key_value(&address);
         let mut crowded = own.filter(|(_, tasks)| tasks.len() >= per_address_max as usize);

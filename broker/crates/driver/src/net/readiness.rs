@@ -17,11 +17,11 @@ const MAILBOX: u64 = TOKEN_MAX;
 /// The source of an event.
 pub enum Ready {
     Mailbox,
-    /// The connection has new input or, if the `Input` is `None`, space to send.
+    /// The connection has new input. If the `Input` is `None`, the connection has become writable instead.
     Connection(Conn, Option<Input>),
 }
 
-/// Reports the events of this socket until it is closed, including the bytes that have arrived already.
+/// Reports this socket's events until the socket is closed. Bytes that have already arrived are reported too.
 pub fn watch(socket: BorrowedFd<'_>, conn: Conn) -> io::Result<()> {
     let token = u64::from(conn.index) << 32 | u64::from(conn.generation);
     Reactor::current().watch(socket, token, EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP)
@@ -59,7 +59,8 @@ mod tests {
     use crate::net::connections::{Connection, Connections, Received, Stream};
     use crate::net::tls::CIPHERTEXT_BYTES;
 
-    /// Lets a client send, and then close if `closes`. Returns the results of two reads after a single event.
+    /// A client sends data and then, if `closes` is set, closes its connection. Returns the results of two reads after
+    /// a single event.
     fn read_twice(closes: bool) -> [Received; 2] {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();

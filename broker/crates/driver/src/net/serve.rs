@@ -1,4 +1,5 @@
-//! The lifecycle of one connection: how it opens, what the event loop does when it is ready, and how it closes.
+//! The lifecycle of one connection: how it opens, what the event loop does when the connection is ready, and how it
+//! closes.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, Shutdown, SocketAddr};
@@ -49,12 +50,13 @@ impl Inner {
         });
     }
 
-    /// Registers an accepted connection of a broker without a cluster key.
+    /// Registers an accepted connection when the broker has no cluster key.
     pub fn open_plain(&mut self, socket: OwnedFd, protocol: Protocol, peer: SocketAddr) {
         self.open(Stream::plain(socket), protocol, peer, Transport::Plain, Duration::ZERO);
     }
 
-    /// Reports a connection to another broker after its preamble was sent. `None` means that the attempt failed.
+    /// Tells the shard about a connection to another broker, once the preamble has been sent. `None` means that the
+    /// attempt failed.
     pub fn on_dialed(&mut self, dial: DialId, stream: Option<Stream>) {
         self.dials.finish_attempt();
         let event = |conn| Event::Dialed { dial, conn: Some(conn) };
@@ -84,8 +86,8 @@ impl Inner {
     }
 }
 
-/// Closes the connections whose certificate the keyring no longer trusts. Each check verifies a signature, so other
-/// work runs between them.
+/// Closes the connections whose certificate the keyring no longer trusts. Each check verifies a signature, so the task
+/// lets other work run between checks.
 pub async fn close_distrusted(core: Rc<Core>, keyring: Arc<Keyring>) {
     let mut closed = 0;
     for conn in core.with(|inner| inner.connections.with_certificates()) {
@@ -107,10 +109,10 @@ pub async fn close_distrusted(core: Rc<Core>, keyring: Arc<Keyring>) {
     }
 }
 
-/// Reports progress that the shard cannot see, namely within long sends and within TLS records. Also reports paused
-/// connections whose client has disconnected.
+/// Reports progress within long sends and within TLS records, because the shard cannot see such progress. Also reports
+/// paused connections whose client has disconnected.
 ///
-/// This also applies the incomplete-frame timeout to incomplete TLS records, which hold budgeted memory too even though
+/// This also applies the incomplete-frame timeout to incomplete TLS records. They hold budgeted memory too, even though
 /// the shard has not seen their bytes.
 pub async fn check_progress_loop(core: Rc<Core>) {
     while core.life() != Life::Dead {
@@ -155,8 +157,8 @@ impl Inner {
             return;
         }
 
-        // One step may respond to many fetches, and sending all the responses inline would make it several times as
-        // long.
+        // One step may respond to many fetches, and sending all the responses inline would make the step several times
+        // as long.
         let bytes: usize = pieces.iter().map(|piece| piece.len as usize).sum();
         if bytes > TRANSFER_BYTES_MAX {
             self.connections.push_transfer(conn);
@@ -209,7 +211,7 @@ impl Inner {
             Closing::AfterSends if connection.has_queue() => {}
             Closing::AfterSends => {
                 // If too many connections are already lingering, close this one immediately. Its last reply may be
-                // lost, but it does not tie up a descriptor.
+                // lost, but the connection does not tie up a descriptor.
                 if let Some(socket) = self.remove_connection(conn)
                     && let Some(place) = self.connections.begin_lingering()
                 {

@@ -18,21 +18,23 @@ const RECORD_HEADER_BYTES: usize = 5;
 /// Longest record of TLS 1.2 and 1.3: header, 16 KiB of plaintext, and the cipher's expansion.
 const RECORD_BYTES_MAX: usize = RECORD_HEADER_BYTES + (16 << 10) + 2048;
 
-/// Size of the buffer for ciphertext that all connections of a shard share: four full records, with their overhead.
+/// The size of the ciphertext buffer that all of a shard's connections share. It holds four full records, including
+/// their overhead.
 pub const CIPHERTEXT_BYTES: usize = 65 << 10;
 
-/// The most plaintext that is encrypted before the socket has accepted it.
+/// The most plaintext that may be encrypted ahead of what the socket has accepted.
 const SEND_AHEAD_BYTES: usize = 64 << 10;
 
-/// The limit, in bytes, on consecutive records without plaintext. A key update is 27 bytes. The limit keeps a peer from
-/// parking an unfinished handshake message in rustls.
+/// The maximum total size, in bytes, of consecutive records that carry no plaintext. A key update is 27 bytes. The
+/// limit keeps a peer from parking an unfinished handshake message in rustls.
 const EMPTY_BYTES_MAX: usize = 4 << 10;
 
-/// A connection earns one record without plaintext each time it has sent or received this many bytes of plaintext. This
-/// limits key updates, because deriving the new keys costs the shard about as much as decrypting that many bytes.
+/// Each time a connection has sent or received this many bytes of plaintext, the peer may send one more empty record,
+/// meaning a record without plaintext. This limits key updates, because deriving the new keys costs the shard about as
+/// much as decrypting that many bytes.
 const EMPTY_RECORD_PRICE: usize = 64 << 10;
 
-/// The credit of a new connection, which is also the most that a connection can save up. It is enough for 16 records
+/// A new connection's credit. This is also the most credit that a connection can save up, and is enough for 16 records
 /// without plaintext.
 const CREDIT_BYTES_MAX: usize = 16 * EMPTY_RECORD_PRICE;
 
@@ -51,20 +53,20 @@ pub struct Tls {
     stalls: u32,
     /// Decrypted bytes buffered in rustls, which are the remainder of one record.
     plaintext_bytes: usize,
-    /// Size of the records since the last one with plaintext.
+    /// The total size of the records that have arrived since the last record with plaintext.
     empty_bytes: usize,
     /// The connection's credit: the plaintext bytes that it has transferred and not yet spent on records without
     /// plaintext. See [`EMPTY_RECORD_PRICE`].
     credit_bytes: usize,
     /// The peer has sent `close_notify`.
     has_peer_closed: bool,
-    /// Plaintext whose ciphertext the kernel has not taken in full.
+    /// The amount of plaintext whose ciphertext the kernel has not fully accepted yet.
     unsent_bytes: usize,
 }
 
 impl Tls {
-    /// `session` must have completed its handshake and been given only whole records. `unread` holds the bytes that
-    /// followed them.
+    /// `session` must have completed its handshake and must have received only whole records. `unread` holds the bytes
+    /// that followed them.
     ///
     /// # Errors
     /// If the session has failed.
@@ -88,7 +90,7 @@ impl Tls {
         &self.session
     }
 
-    /// Whether [`Self::decrypt`] has a result without further bytes from the socket.
+    /// Whether [`Self::decrypt`] can return a result without reading more bytes from the socket.
     pub fn has_input(&self) -> bool {
         self.plaintext_bytes > 0
             || self.has_peer_closed
@@ -116,7 +118,7 @@ impl Tls {
         self.stalls
     }
 
-    /// The bytes in this connection's buffers, beyond what an idle connection holds.
+    /// How many more bytes this connection's buffers hold than those of an idle connection.
     pub fn held_bytes(&self) -> usize {
         // rustls frees a record's plaintext when its last byte is read.
         let plaintext = if self.plaintext_bytes > 0 { RECORD_BYTES_MAX } else { 0 };
@@ -142,8 +144,8 @@ impl Tls {
         target: &mut [u8],
         receive: impl FnOnce(&mut [u8]) -> io::Result<usize>,
     ) -> io::Result<usize> {
-        // Read only about as much ciphertext as fills the target, because any excess would have to be copied to
-        // `unread`.
+        // Read only about as much ciphertext as is needed to fill the target, because any excess would have to be
+        // copied to `unread`.
         let wanted = (target.len() + target.len() / 256).clamp(RECORD_BYTES_MAX, CIPHERTEXT_BYTES);
         let kept = self.unread.len();
         assert!(kept < RECORD_BYTES_MAX, "only an incomplete record is kept");
@@ -205,12 +207,12 @@ impl Tls {
         Ok(count)
     }
 
-    /// Whether the kernel has yet to take some ciphertext from the last [`Self::encrypt`].
+    /// Whether some ciphertext from the last [`Self::encrypt`] is still waiting for the kernel to accept it.
     pub fn has_unsent(&self) -> bool {
         self.unsent_bytes > 0
     }
 
-    /// Encrypts the start of `plaintext` into full records. Returns the number of bytes taken.
+    /// Encrypts the start of `plaintext` into full records. Returns the number of bytes consumed.
     pub fn encrypt(&mut self, plaintext: &[IoSlice<'_>]) -> io::Result<usize> {
         let taken = self.session.writer().write_vectored(plaintext)?;
         if taken == 0 && plaintext.iter().any(|slice| !slice.is_empty()) {
@@ -228,14 +230,14 @@ impl Tls {
         Ok(())
     }
 
-    /// Drops the ciphertext that a broken socket will never take.
+    /// Drops the ciphertext that a broken socket will never accept.
     pub fn discard_unsent(&mut self) {
         while self.session.write_tls(&mut io::sink()).is_ok_and(|count| count > 0) {}
         self.unsent_bytes = 0;
     }
 
-    /// Notifies the peer that the connection is closing on purpose, or of why it failed. This is skipped if the
-    /// socket's send buffer is full.
+    /// Tells the peer that the connection is closing on purpose, or why the connection has failed. Nothing is sent if
+    /// the socket's send buffer is full.
     pub fn close(&mut self, socket: &OwnedFd) {
         if !self.has_unsent() {
             self.session.send_close_notify();
@@ -264,7 +266,7 @@ pub fn first_record(bytes: &[u8]) -> io::Result<Option<&[u8]>> {
     Ok(bytes.get(..len))
 }
 
-/// Passes one record to rustls, which must not be holding plaintext from an earlier one.
+/// Passes one record to rustls. All plaintext from earlier records must already have been read.
 pub fn process_record(session: &mut Session, mut record: &[u8]) -> io::Result<rustls::IoState> {
     // rustls takes at most 4 KiB at a time.
     while !record.is_empty() {
@@ -314,7 +316,7 @@ impl<'a> SocketWriter<'a> {
         self.calls
     }
 
-    /// Whether the kernel has taken any bytes.
+    /// Whether the kernel has accepted any bytes.
     pub fn has_written(&self) -> bool {
         self.has_written
     }

@@ -3,8 +3,9 @@
 //! ```text
 //! shards, admin port ─ record ─▶ repeats of this window ─▶ LineQueue ─ take ─▶ writer
 //! ```
-//! The first event of its kind becomes a line immediately. Its repeats become one more line when the 10 s window ends.
-//! Recording never waits for the writer's I/O: the writer holds the lock only to swap two collections.
+//! The first event of its kind becomes a line immediately. When the 10 s window ends, all repeats of that event are
+//! merged into one more line. Recording never waits for the writer's I/O: the writer holds the lock only to swap two
+//! collections.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -17,14 +18,14 @@ pub use corelog_shard::audit::{Actor, AuditEvent, AuditResult, ChangeDescription
 pub const WINDOW: Duration = Duration::from_secs(10);
 
 /// How many distinct events per window are logged with their details. Further events are merged by client and result,
-/// which may produce the same number of lines again. Events beyond that are dropped. This keeps a client without any
-/// permissions from filling a disk by inventing names.
+/// into at most this many additional lines. Events beyond that are dropped. Otherwise a client with no permissions
+/// could fill a disk by inventing names.
 const REJECTIONS_MAX: usize = 256;
 const OTHERS_MAX: usize = 4_096;
 
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// How long the health checks report lost events.
+/// How long the health checks keep reporting a loss of events.
 const LOSS_REPORT: Duration = Duration::from_secs(60);
 
 /// One line of the audit log.
@@ -43,7 +44,7 @@ pub struct AuditCounts {
     pub recorded: u64,
     /// Events that are not represented in any line.
     pub dropped: u64,
-    /// Events whose line is in the broker's log, but was dropped on its way to the topic.
+    /// Events that were written to the broker's log, but were dropped before they reached the topic.
     pub unstored: u64,
 }
 
@@ -252,7 +253,7 @@ mod tests {
         assert_eq!(lines.iter().map(|line| line.count).sum::<u64>(), 5_001);
     }
 
-    /// The writer takes no lines while a million denials are recorded.
+    /// The writer drains no lines while the test records a million denials.
     #[test]
     fn lines_and_counts_add_up_after_a_million_denials_and_no_change_is_lost() {
         let log = AuditLog::default();

@@ -18,7 +18,7 @@ pub enum FatalReason {
     DirectoryInUse,
     /// A data directory belongs to another cluster, or to another set of directories.
     ForeignDirectory,
-    /// A data directory was written by a version with another format.
+    /// A data directory was written by a release that uses a different format.
     UnsupportedFormat,
     /// A data directory's identity cannot be read.
     IdentityDamaged,
@@ -35,7 +35,8 @@ pub enum FatalReason {
 }
 
 impl FatalReason {
-    /// The exit code. Panics and command line errors use 1 and 2. The range from 64 on is customary since `sysexits.h`.
+    /// The exit code. Panics and command line errors use 1 and 2. The codes here start at 64, following the convention
+    /// of `sysexits.h`.
     pub const fn exit_code(self) -> i32 {
         match self {
             Self::Config => 64,

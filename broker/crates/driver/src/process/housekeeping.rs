@@ -6,8 +6,8 @@ use super::fatal::FatalReason;
 use super::start_error::StartError;
 use crate::config::Config;
 
-/// Pins the calling thread to the housekeeping cores until this is dropped. Threads started in the meantime stay on
-/// those cores.
+/// Pins the calling thread to the housekeeping cores until this guard is dropped. Threads started in the meantime stay
+/// on those cores.
 #[derive(Debug)]
 pub struct HousekeepingPin {
     previous: Vec<usize>,
@@ -42,7 +42,7 @@ impl Drop for HousekeepingPin {
     }
 }
 
-/// Warns if pool shards do not have dedicated physical cores. `cores` has each shard's core, if it is pinned.
+/// Warns if pool shards do not have dedicated physical cores. `cores` lists the core of each shard that is pinned.
 pub(crate) fn warn_of_shared_pool_cores(config: &Config, cores: &[Option<usize>]) {
     let (ordinary, reserved) = cores.split_at(config.ordinary_shards(cores.len()));
     if reserved.contains(&None) {

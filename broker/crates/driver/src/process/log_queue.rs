@@ -1,10 +1,11 @@
-//! The bounded queue between the threads that log and stderr, whose reader may stop at any time.
+//! A bounded queue that carries log lines from the logging threads to stderr. The process that reads stderr may stop
+//! reading at any time.
 //!
 //! A thread that logs never waits: if the queue is full, its line is dropped and counted. Only the thread `corelog-log`
 //! writes to stderr. An exiting process waits a limited time for the queued lines.
 //!
-//! `tracing-appender` is not suitable. It bounds lines instead of bytes, only the owner of its guard can flush it, and
-//! that flush prints to stdout when the queue is full, which blocks if both streams share a pipe.
+//! `tracing-appender` is not suitable. It limits the number of lines instead of bytes, and only the owner of its guard
+//! can flush it. When the queue is full, that flush prints to stdout, and so blocks if both streams share a pipe.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, Write};
@@ -19,10 +20,10 @@ use corelog_health::report::Fault;
 /// The memory limit for queued lines, enough for about 20,000 lines or the audit log's largest burst.
 const QUEUE_BYTES_MAX: usize = 4 << 20;
 
-/// The timeout for output that the process would like to complete before it continues or exits.
+/// How long the process waits for pending output before it continues or exits.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the health checks report dropped lines.
+/// How long the health checks keep reporting a loss of lines.
 const LOSS_REPORT: Duration = Duration::from_secs(60);
 
 /// The queue is global because a process has only one stderr, however many brokers it runs.
@@ -37,7 +38,8 @@ pub fn start() -> io::Result<&'static LogQueue> {
     let queue = LogQueue::start(io::stderr(), QUEUE_BYTES_MAX)?;
     let queue = STDERR.get_or_init(|| queue);
 
-    // The default hook would overtake the queued lines, and a blocked stderr would keep the process from aborting.
+    // The default hook would print the panic message ahead of the queued lines. If stderr were blocked, that hook would
+    // also keep the process from aborting.
     std::panic::set_hook(Box::new(|panic| {
         let thread = thread::current();
         let mut text = format!("thread '{}' {panic}", thread.name().unwrap_or("<unnamed>"));
@@ -50,14 +52,15 @@ pub fn start() -> io::Result<&'static LogQueue> {
     Ok(queue)
 }
 
-/// Waits until the lines logged so far are written, or for a timeout.
+/// Waits until all lines logged so far have been written, or until a timeout expires.
 pub fn flush() {
     if let Some(queue) = STDERR.get() {
         queue.flush();
     }
 }
 
-/// Writes the reason for exiting after the queued lines, even if the queue is full. Waits as [`flush`] does.
+/// Writes the exit reason, placing it after the queued lines. The line is accepted even if the queue is full. Waits as
+/// [`flush`] does.
 pub fn write_last(mut line: String) {
     line.push('\n');
     match STDERR.get() {
@@ -79,7 +82,8 @@ pub fn with_timeout(output: impl FnOnce() + Send + 'static) {
     _ = on_done.recv_timeout(OUTPUT_TIMEOUT);
 }
 
-/// The number of lines since the process started that did not fit in the queue or that stderr rejected.
+/// The number of lines dropped since the process started, either because the queue was full or because stderr rejected
+/// them.
 pub fn dropped_lines() -> u64 {
     STDERR.get().map_or(0, |queue| queue.counts.dropped_lines.load(Ordering::Relaxed))
 }
@@ -109,7 +113,7 @@ impl LogLosses {
     }
 }
 
-/// The sending side. Each `write` takes one whole line, which is how the `tracing` subscriber delivers them.
+/// The sending side. Each `write` must contain one whole line, as the writes from the `tracing` subscriber do.
 #[derive(Debug)]
 pub struct LogQueue {
     /// The channel is unbounded, so a send never waits. The queue's size is limited through `counts` instead.
@@ -238,7 +242,7 @@ mod tests {
         assert!(text.ends_with("\nthe reason for the end\n"));
     }
 
-    /// The panic hook belongs to the whole process, so the test runs itself as a child.
+    /// The panic hook belongs to the whole process, so the test reruns itself in a child process.
     #[test]
     fn panic_follows_the_queued_lines_and_does_not_wait_for_a_blocked_stderr() {
         const CHILD: &str = "CORELOG_TEST_PANIC";

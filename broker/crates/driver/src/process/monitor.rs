@@ -30,13 +30,13 @@ const ROUNDS_PER_INVENTORY: u64 = 5;
 /// The time that one evaluation may spend on inventories. It is limited because other brokers treat a late report as a
 /// failure.
 const INVENTORY_TIME_MAX: Duration = Duration::from_millis(250);
-/// The timeout for a shard's reply, and the age at which a result becomes stale.
+/// The timeout for a shard's reply. A result also becomes stale at this age.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// The number of evaluations kept in the shard load time series.
+/// The number of evaluations that are kept in the time series of shard load.
 const RECENT_SAMPLES: usize = 120;
 const CHANGES_MAX: usize = 20;
 
-/// Shared by the monitor's thread and the admin port. Shards never take the lock of its results.
+/// Shared by the monitor's thread and the admin port. Shards never lock the monitor's results.
 #[derive(Debug)]
 pub struct Monitor {
     results: Mutex<Results>,
@@ -52,7 +52,8 @@ pub struct Results {
     pub shards: Vec<ShardHandle>,
     /// The keys and certificates. `None` if the broker is not secured.
     pub keyring: Option<Arc<Keyring>>,
-    /// The busy percentage of each reachable broker's shards, per evaluation, oldest first.
+    /// For each evaluation, the busy percentage of each shard on each reachable broker. The oldest evaluation comes
+    /// first.
     pub recent_busy: VecDeque<BTreeMap<BrokerId, Vec<u8>>>,
     /// Changes with their Unix time in ms, newest first.
     pub changes: VecDeque<(i64, Change)>,
@@ -81,7 +82,7 @@ impl Monitor {
         Arc::new(Self { results, audit: Arc::default() })
     }
 
-    /// The broker's audit log. The monitor reports its losses.
+    /// The broker's audit log. The monitor reports when this log loses events.
     pub fn audit(&self) -> &Arc<AuditLog> {
         &self.audit
     }
@@ -108,8 +109,8 @@ impl Monitor {
         self.lock().keyring = keyring;
         let mut rounds = 0;
         let mut work = move || {
-            // The first report needs an inventory. A later inventory that does not finish in time continues in the next
-            // evaluation.
+            // The first report needs an inventory. If a later inventory does not finish in time, it continues in the
+            // next evaluation.
             let is_due = rounds % ROUNDS_PER_INVENTORY == 0;
             let has_inventory = is_due && (prepare_inventories(&shards, groups_max) || rounds == 0);
             let depth = if has_inventory { Depth::Inventory { groups_max } } else { Depth::Lanes };
@@ -138,8 +139,8 @@ impl Monitor {
         ask_shards(first.as_slice(), Command::View)?.pop().flatten().ok_or(NoResult::Recovering)
     }
 
-    /// The brokers' host names in the last observed metadata. Stale metadata is acceptable here, because the broker
-    /// needs these names to reach the others and catch up.
+    /// The brokers' host names, taken from the most recently observed metadata. Stale metadata is acceptable here,
+    /// because the broker needs these names to reach the other brokers and catch up.
     pub(crate) fn registered_names(&self) -> Vec<(BrokerId, String)> {
         let view = Arc::clone(&self.lock().view);
         let brokers = view.state().brokers();
@@ -166,8 +167,8 @@ impl Monitor {
             report.faults.extend(self.audit.fault());
         }
 
-        // Brokers of release 0.5 would reject a report that contains this fault. Until the cluster is upgraded, the
-        // fault is therefore shown only on this broker.
+        // Brokers of release 0.5 would reject a report that contains this fault. The fault is therefore shown only on
+        // this broker until the cluster is upgraded.
         let mut log_fault = results.log_losses.fault();
         let is_known_to_all = facts.view.state().settings().version > CLUSTER_VERSION_0_5;
         report.faults.extend(log_fault.take_if(|_| is_known_to_all));

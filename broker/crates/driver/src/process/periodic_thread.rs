@@ -16,7 +16,8 @@ pub struct PeriodicThread {
 }
 
 impl PeriodicThread {
-    /// Starts the thread. `work` runs first after `pause`, and returns the pause before its next run.
+    /// Starts the thread. The thread waits for `pause` and then runs `work`, which returns the time to wait before its
+    /// next run.
     pub fn start(
         name: &str,
         mut pause: Duration,

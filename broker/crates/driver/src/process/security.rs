@@ -15,14 +15,14 @@ use super::start_error::StartError;
 use crate::config::{Advertised, Config, Listen};
 use crate::net::kafka_ports;
 
-/// How often the key and certificate files are compared with those in use.
+/// How often the key and certificate files are compared with the keys and certificates in use.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often to check whether the token signing keys need to be fetched.
 const FETCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks the security settings, and reads the keys and certificates that they name. Returns `None` without a cluster
-/// key.
+/// Checks the security settings, and reads the keys and certificates that they name. Returns `None` if there is no
+/// cluster key.
 ///
 /// # Errors
 /// If a setting or a file is invalid, or a broker without a key would listen beyond loopback.
@@ -50,8 +50,8 @@ pub fn open_keyring(config: &Config) -> Result<Option<Arc<Keyring>>, StartError>
     Ok(Some(Arc::new(Keyring::open(settings, SystemTime::now())?)))
 }
 
-/// The hosts under which Kafka clients and browsers may reach this broker. These clients check the broker's certificate
-/// against the host that they connected to.
+/// The host names and addresses that Kafka clients and browsers may use to reach this broker. These clients check the
+/// broker's certificate against the host that they connected to.
 fn certified_hosts(config: &Config) -> Vec<String> {
     let named = config.cluster.named_brokers().unwrap_or_default();
     let own = named.iter().find(|broker| broker.number == config.cluster.broker);
@@ -87,7 +87,7 @@ pub(crate) fn shard_settings(config: &Config, keyring: &Keyring) -> SecurityConf
 }
 
 /// Starts the threads that keep the keyring current. A slow identity provider must not delay the renewal of
-/// certificates, so fetching the provider's keys gets a separate thread.
+/// certificates, so a separate thread fetches the provider's keys.
 pub(crate) fn start_threads(keyring: &Arc<Keyring>) -> io::Result<Vec<PeriodicThread>> {
     let reloaded = Arc::clone(keyring);
     let reload = move || {

@@ -11,7 +11,7 @@ use std::thread;
 
 const RELOAD: &str = "SIGHUP";
 
-/// A guard that shows that the signals are blocked, both in this thread and in the threads that it starts.
+/// A guard that proves that the signals are blocked, both in this thread and in the threads that this thread starts.
 #[derive(Debug)]
 pub struct StopSignal(());
 
@@ -25,8 +25,9 @@ impl StopSignal {
         Self(())
     }
 
-    /// Runs `start`, which may take a long time. A stop signal during this time exits the process immediately: a
-    /// starting broker has acknowledged nothing yet, and its data must survive a crash anyway.
+    /// Runs `start`, which may take a long time. If a stop signal arrives during this time, the process exits
+    /// immediately. That is safe because a starting broker has acknowledged nothing yet, and its data must survive a
+    /// crash anyway.
     pub fn during<T>(self, start: impl FnOnce() -> T) -> (T, StopRequest) {
         let (sender, receiver) = mpsc::channel();
         let is_started = Arc::new(AtomicBool::new(false));

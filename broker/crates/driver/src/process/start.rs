@@ -41,7 +41,7 @@ use crate::net::name_resolution::{
 use crate::net::open_files::ConnectionLimits;
 use crate::net::port;
 
-/// The file that holds a local cluster's id, next to its brokers' folders.
+/// The file that holds a local cluster's id. It is stored next to the brokers' folders.
 pub const LOCAL_CLUSTER_FILE: &str = "cluster.id";
 
 const _: () = assert!(corelog_tuning::SHARD_BYTES_BASE == SHARD_MEMORY_BYTES_DEFAULT as u64);
@@ -59,7 +59,7 @@ pub struct Prepared {
     pub(crate) keyring: Option<Arc<Keyring>>,
 }
 
-/// The resources of the host that belong to this broker alone.
+/// The host resources that belong exclusively to this broker.
 #[derive(Debug)]
 pub struct Resources {
     pub sizing: Sizing,
@@ -76,8 +76,8 @@ pub struct Resources {
 }
 
 impl Prepared {
-    /// The cores for all threads other than shards. By default these threads only avoid the pools' cores. If the list
-    /// is empty, the threads are not moved.
+    /// The cores for all threads other than shards. By default, these threads may use any core except the pools' cores.
+    /// If the list is empty, their CPU affinity is left unchanged.
     pub fn housekeeping_cores(&self, config: &Config) -> Vec<usize> {
         let sizing = &self.resources.sizing;
         let named = &config.runtime.housekeeping_cores;
@@ -184,8 +184,8 @@ fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
         report.findings.retain(|finding| finding.topic != Topic::DirectIo);
         tracing::warn!("volatile: the data is on tmpfs, so no acknowledgment is durable");
     }
-    // A broker with existing data must start even if the disk is full: otherwise its records cannot be read, and
-    // expired ones are never deleted.
+    // A broker with existing data must start even if the disk is full. Otherwise its records could not be read, and
+    // expired records would never be deleted.
     let has_started = directories.iter().any(|path| path.join(identity::FILE).exists());
     let may_be = |topic| has_started && topic == Topic::FreeSpace;
     let refusal = report.findings.iter().find(|finding| finding.refusal && !may_be(finding.topic));
@@ -208,8 +208,8 @@ fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
     ))
 }
 
-/// Returns the shards that each broker would get with `brokers` brokers in this process, and any warnings about them.
-/// Does not touch the data directories.
+/// Returns the shards that each broker would get if this process ran `brokers` brokers, together with any sizing
+/// warnings. Does not touch the data directories.
 ///
 /// # Errors
 /// If the settings need cores that this process does not have.
@@ -289,7 +289,7 @@ fn check_mounted(path: &Path) -> Result<(), StartError> {
 }
 
 /// Locks a data directory until the returned file is dropped. The kernel releases the lock when the process exits, even
-/// if it is killed. Rejects a local cluster's folder, which would look like an empty broker.
+/// if the process is killed. Rejects a local cluster's folder, which would look like an empty broker.
 pub fn lock(path: &PathBuf) -> Result<File, StartError> {
     if path.join(LOCAL_CLUSTER_FILE).exists() && !path.join(identity::FILE).exists() {
         return Err(StartError::DirectoryOfLocalCluster { path: path.clone() });
@@ -303,7 +303,7 @@ pub fn lock(path: &PathBuf) -> Result<File, StartError> {
     }
 }
 
-/// Checks that this process may read and write a file, or a folder with everything in it.
+/// Checks that this process may read and write a file. For a folder, also checks everything in it.
 fn check_access(path: &Path) -> Result<(), StartError> {
     let fail =
         |error| StartError::Directory { path: path.to_owned(), action: "read and write", error };

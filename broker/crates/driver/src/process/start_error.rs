@@ -1,4 +1,4 @@
-//! Reasons why a broker does not start. Each message is one sentence that includes the fix.
+//! Reasons why a broker does not start. Each message is one sentence, and also says how to fix the problem.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,8 +17,8 @@ pub enum StartError {
     /// The cluster key, a certificate or one of their files is invalid.
     #[error(transparent)]
     Key(#[from] KeyError),
-    /// The directory's metadata has users and ACL rules, which would not be enforced if the broker started without the
-    /// key.
+    /// The directory's metadata contains users and ACL rules. If the broker started without the key, it would not
+    /// enforce them.
     #[error(
         "Data directory {path} belongs to a secured cluster, and `security.key` is empty: name \
          the cluster key, or give --secure to a local cluster."
@@ -77,10 +77,10 @@ pub enum StartError {
          disk. If the directory replaces it, start once with --lost-disk {disk}."
     )]
     DiskReplaced { path: PathBuf, disk: u16 },
-    /// The configuration still names the cluster from before a recovery.
+    /// The configuration still names the cluster that the broker belonged to before a recovery.
     #[error("Data directory {path} was recovered from this cluster, and is {advice}.")]
     RecoveredFromCluster { path: PathBuf, advice: String },
-    /// A recovery was not given all directories of the broker.
+    /// The operator did not pass all of the broker's directories to a recovery.
     #[error(
         "Disk {disk} of broker {broker} is not among the directories: name all of them. If that disk \
          is lost, give its lanes up with --accept-lost-files."

@@ -1,8 +1,9 @@
 //! A thread that expects heartbeats from every shard, and aborts the process when a shard hangs. A hung shard would
 //! otherwise keep its lanes without serving them.
 //!
-//! A delay in the watchdog's own ticks (a paused process, a stolen core) resets all deadlines, so that only a shard
-//! that is really hung is detected. The delay is logged, because it explains lost leaderships and closed connections.
+//! If the watchdog's own tick is late, for example because of a paused process or a stolen core, the watchdog resets
+//! all deadlines. It therefore aborts only for a shard that is really hung. The delay is logged, because it explains
+//! lost leaderships and closed connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +14,7 @@ use super::periodic_thread::PeriodicThread;
 
 const TICK: Duration = Duration::from_millis(500);
 
-/// A tick later than this means that the watchdog thread itself was delayed.
+/// If the interval between two ticks exceeds this, the watchdog thread itself was delayed.
 const TICK_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// The last heartbeats of the shards.

@@ -9,8 +9,8 @@ use super::{Field, Version};
 
 const SASL_HANDSHAKE_KEY: i16 = 17;
 
-/// Limit on the total number of array elements in a request, since a request is decoded in one step. This is enough to
-/// list every topic and partition.
+/// Limit on the total number of array elements in a request. The limit is needed because a request is decoded in one
+/// step. It is high enough for a request to list every topic and partition.
 const REQUEST_ELEMENTS_MAX: usize = 1 << 18;
 const _: () = assert!(REQUEST_ELEMENTS_MAX >= TOPICS_MAX + PARTITIONS_MAX as usize);
 

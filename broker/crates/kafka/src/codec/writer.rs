@@ -13,7 +13,8 @@ pub struct Encoded {
     /// Batches in the shard's buffer pool, each with the position in `bytes` at which it is spliced in. Sorted by
     /// position.
     pub batches: Vec<(usize, Piece)>,
-    /// How much of `bytes` is record data. Records are only copied, which is cheaper than encoding fields.
+    /// How much of `bytes` is record data. Records only need to be copied, so they cost less than fields that must be
+    /// encoded.
     pub record_bytes: usize,
 }
 

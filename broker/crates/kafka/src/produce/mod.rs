@@ -42,7 +42,7 @@ const ZSTD_FROM: i16 = 7;
 /// The first version in which a batch implicitly adds its partition to the transaction (KIP-890).
 const JOINS_FROM: i16 = 12;
 
-/// The rejection for a batch that follows a rejected batch of the same producer. Every client retries on this error and
+/// The error for a batch that follows a rejected batch from the same producer. Every client retries on this error and
 /// assumes that the batch was not stored.
 const BEHIND_REFUSED_BATCH: BatchRefusal = BatchRefusal {
     error: KafkaError::NOT_ENOUGH_REPLICAS,
@@ -63,7 +63,7 @@ pub struct Produces {
     open_batch_bytes: usize,
     /// The total heap bytes of the requests in `open`.
     held_bytes: usize,
-    /// The authorization failure behind a [`ProduceStep::Denied`], kept until [`Produces::take_denial`] is called.
+    /// The authorization failure that caused a [`ProduceStep::Denied`], kept until [`Produces::take_denial`] is called.
     denial: Option<Box<Denial>>,
 }
 
@@ -91,7 +91,8 @@ struct CurrentBatch {
 /// The next part of an incoming request.
 #[derive(Debug)]
 pub enum ProduceStep {
-    /// This many bytes were consumed. Some may not have arrived yet, and must be discarded when they do.
+    /// This many bytes were consumed. Some of them may not have arrived yet. The caller must discard those when they
+    /// arrive.
     Consumed(usize),
     /// This many bytes name a topic that the client may not write to. The caller must call [`Produces::take_denial`].
     Denied(usize),
@@ -134,7 +135,7 @@ impl Produces {
         self.arriving.is_some()
     }
 
-    /// Whether the next read returns a batch, or waits for its bytes.
+    /// Whether a batch comes next in the request. If so, the next read either returns the batch or waits for its bytes.
     pub fn is_at_batch(&self) -> bool {
         self.arriving.as_ref().is_some_and(|arriving| arriving.stream.records_len().is_some())
     }
@@ -264,7 +265,7 @@ impl Produces {
     }
 
     /// Discards a batch of `len` bytes that was rejected before it arrived. Its header is still read and recorded, so
-    /// that the producer's later batches are known to follow a rejected one.
+    /// that the broker knows that the producer's later batches follow a rejected one.
     fn skip_refused_batch(&mut self, bytes: &[u8], len: usize, error: KafkaError) -> ProduceStep {
         let start_bytes = len.min(Self::BATCH_START_BYTES);
         let Some(start) = bytes.get(..start_bytes) else { return ProduceStep::Need(start_bytes) };
@@ -361,7 +362,7 @@ impl Produces {
         part.sequenced.is_some_and(|batch| self.unconfirmed.awaits_retry(batch))
     }
 
-    /// The index in `open` of the request that has this batch.
+    /// The index in `open` of the request that contains this batch.
     fn index_of(&self, number: u64) -> usize {
         ((number >> 32) as u32).wrapping_sub(self.first_number) as usize
     }

@@ -112,7 +112,7 @@ impl OpenProduce {
         self.response.responses.push(topic);
     }
 
-    /// Adds a partition of the last topic, and returns its position.
+    /// Adds a partition to the most recently added topic, and returns the partition's position.
     fn add_partition(&mut self, index: i32, error_code: KafkaError) -> (usize, usize) {
         let topic = self.response.responses.len() - 1;
         let partitions = &mut self.response.responses[topic].partition_responses;

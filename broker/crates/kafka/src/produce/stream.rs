@@ -184,7 +184,8 @@ mod tests {
     use crate::codec::Records;
     use crate::message::{ProduceRequestPartition, ProduceRequestTopic, encode_request};
 
-    /// Two topics with partitions 0 and 1, whose records are 3 and 300 bytes long.
+    /// A request for two topics, each with partitions 0 and 1. The records of those partitions are 3 and 300 bytes
+    /// long.
     fn request_bytes(version: i16) -> Vec<u8> {
         let partition =
             |(index, len)| ProduceRequestPartition { index, records: Records::Bytes(vec![9; len]) };

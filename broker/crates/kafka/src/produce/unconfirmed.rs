@@ -1,12 +1,12 @@
 //! Keeps a producer's pipelined batches in order when one of them is rejected.
 //!
-//! A *run* is a series of batches from one producer to one partition that arrive on a connection with increasing
-//! sequence numbers. It ends when its newest batch is stored, or when the producer goes back to an earlier batch. Two
+//! A *run* is a series of batches with increasing sequence numbers that one producer sends to one partition over one
+//! connection. A run ends when its newest batch is stored, or when the producer goes back to an earlier batch. Two
 //! rules depend on runs:
 //!
 //! - As in Kafka, a lane appends a batch from an unknown producer regardless of its sequence number. With pipelining,
 //!   that alone would be wrong: batch 0 is rejected, batch 1 is appended, and the retry of batch 0 can never be stored.
-//!   So the exception applies only to the first batch of a run.
+//!   So the lane skips the sequence check only for the first batch of a run.
 //! - If a batch is rejected temporarily, the next one hits a gap in the sequence. librdkafka reacts to
 //!   `OUT_OF_ORDER_SEQUENCE_NUMBER` by bumping its epoch, and then duplicates its unacknowledged batches on all
 //!   partitions. So such a batch gets a retriable error instead.
@@ -137,9 +137,9 @@ impl Unconfirmed {
         }
         run.has_given_up = !is_retriable(error);
 
-        // If no retry can ever store the run's first batch, end the run, so that later batches do not wait for it. An
-        // oversized batch counts only if it has a single record, because a producer may split a batch with several
-        // records and retry.
+        // If no retry can ever store the run's first batch, end the run, so that later batches do not wait for it. The
+        // rejection of an oversized batch is final only if the batch has a single record, because a producer may split
+        // a batch with several records and retry.
         let is_final = matches!(error, KafkaError::INVALID_RECORD | KafkaError::INVALID_TIMESTAMP)
             || error == KafkaError::MESSAGE_TOO_LARGE && batch.has_one_record;
         if is_final && run.first == batch.position {

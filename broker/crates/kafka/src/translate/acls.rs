@@ -24,7 +24,7 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// Enum values used in filters. `MATCH` is a pattern type that selects the ACL rules that apply to a name.
+/// Enum values used in filters. The pattern type `MATCH` selects all ACL rules that apply to a given name.
 const UNKNOWN: i8 = 0;
 const ANY: i8 = 1;
 const MATCH: i8 = 2;

@@ -1,7 +1,7 @@
 //! AlterConfigs and IncrementalAlterConfigs. Only topics and share groups have configs that can be changed.
 //!
-//! Nothing here reads a topic's configs. The controller applies the changes to the configs that the topic has at the
-//! commit, so two clients never undo each other's changes.
+//! Nothing here reads a topic's configs. The controller applies the changes to the topic's configs as they are at
+//! commit time, so two clients never undo each other's changes.
 
 use std::collections::BTreeMap;
 
@@ -198,8 +198,8 @@ fn topic_alteration(
     Ok(TopicAlter { name: name.into(), changes, configs, timeout_ms: 0 })
 }
 
-/// Validates a topic config change. `dispatch` validates it too, but the check is needed here because Kafka reports
-/// this error before others.
+/// Validates a topic config change. `dispatch` validates it too, but the check is needed here because Kafka reports an
+/// invalid config before other errors.
 pub(super) fn check_config(name: &str, action: ConfigAction, value: &str) -> Result<(), Failure> {
     ConfigEdit::new(name, action, value).map_err(|error| invalid_config(name, error))?;
     if !is_known_to_kafka(name) {

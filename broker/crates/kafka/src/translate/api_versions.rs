@@ -14,7 +14,7 @@ use crate::{Broker, ClientFamily, KafkaError, ids};
 /// These feature levels advertise KIP-848 groups, share groups and KIP-890 transactions.
 ///
 /// Tools treat `metadata.version` as the broker's release, and disable features if they do not recognize the level. So
-/// we report the level of Kafka 4.2, the first release with all three features, rather than the newest one.
+/// we report the level of Kafka 4.2, the first release with all three features, rather than the newest level.
 const FEATURES: [(&str, i16); 4] = [
     ("group.version", 1),
     ("metadata.version", 29),
@@ -65,7 +65,7 @@ pub(super) async fn api_versions(
 }
 
 /// The response to an ApiVersions request whose version is too new. The response uses version 0, which every client can
-/// read, and the client then retries.
+/// read. The client then retries.
 pub(super) fn unsupported_version(correlation: i32) -> Encoded {
     let response = ApiVersionsResponse {
         error_code: KafkaError::UNSUPPORTED_VERSION,

@@ -68,8 +68,8 @@ impl<'a> Assigner<'a> {
 
     /// Chooses a lane for each new partition of a topic. `existing` holds the lanes of its current partitions.
     ///
-    /// Each assignment ranks all lanes of a broker, so a small request can cause a lot of work. The work is therefore
-    /// time-sliced.
+    /// For each assignment, this function ranks all lanes of a broker, so a small request can cause a lot of work. The
+    /// work is therefore time-sliced.
     pub async fn choose_lanes(
         &mut self,
         broker: &Broker,
@@ -99,8 +99,8 @@ impl<'a> Assigner<'a> {
         Ok(chosen)
     }
 
-    /// Chooses a lane for one partition. Prefers a lane led by the requested leader, then one whose reported replica
-    /// list matches the assignment, and then the one with the fewest partitions.
+    /// Chooses a lane for one partition. Prefers a lane led by the requested leader, then a lane whose reported replica
+    /// list matches the assignment, and then the lane with the fewest partitions.
     fn best_lane(
         &mut self,
         pool: Option<PoolName>,

@@ -111,7 +111,8 @@ pub(super) async fn confirmed_view(broker: &Broker) -> Result<Arc<View>, Failure
     }
 }
 
-/// Makes the changes that have not failed already. Returns the id of each changed topic, or `None` after a dry run.
+/// Applies the changes, skipping any that have already failed. Returns the id of each changed topic, or `None` after a
+/// dry run.
 pub(super) async fn make_changes(
     broker: &Broker,
     mut changes: impl Iterator<Item = Result<AdminRequest, Failure>>,
@@ -141,7 +142,8 @@ pub(super) async fn make_changes(
     }
 }
 
-/// Makes the calls that have not already failed. Returns one result per request, in order.
+/// Sends the requests to the controller, skipping any that have already failed. Returns one result per request, in
+/// order.
 ///
 /// During a controller election, the calls wait for the new controller instead of failing. A client can only retry its
 /// whole request, and the retry would find some of the changes already applied.

@@ -235,7 +235,7 @@ pub(super) fn error_code(error: ClassicError) -> KafkaError {
         ClassicError::InvalidSessionTimeout => KafkaError::INVALID_SESSION_TIMEOUT,
         ClassicError::RebalanceInProgress => KafkaError::REBALANCE_IN_PROGRESS,
         ClassicError::MemberIdRequired => KafkaError::MEMBER_ID_REQUIRED,
-        // Clients surface this error to the application, whereas they would silently retry a retriable one.
+        // Clients surface this error to the application. After a retriable error, they would just retry silently.
         ClassicError::GroupFull | ClassicError::NoMemory => KafkaError::GROUP_MAX_SIZE_REACHED,
         ClassicError::FencedInstance => KafkaError::FENCED_INSTANCE_ID,
         ClassicError::UnknownGroup | ClassicError::NotClassic => KafkaError::GROUP_ID_NOT_FOUND,

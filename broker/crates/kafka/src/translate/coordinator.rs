@@ -29,11 +29,11 @@ const KEY_TRANSACTION: i8 = 1;
 const KEY_SHARE: i8 = 2;
 /// The first version of FindCoordinator with a list of keys.
 const BATCHED_FROM: i16 = 4;
-/// Upper estimate of the heap bytes of the response for one key, assuming the longest host name.
+/// An upper estimate of the heap bytes that one key adds to the response, assuming the longest host name.
 const ANSWER_BYTES: usize = 512;
 
-/// The number of polls for which a cluster's first FindCoordinator waits for the internal topic, 2 s in total. It waits
-/// instead of failing because some clients give up after a few errors.
+/// How many times a cluster's first FindCoordinator polls for the internal topic, which takes 2 s in total. The request
+/// waits instead of failing because some clients give up after a few errors.
 const CREATION_POLLS_MAX: u32 = 100;
 const CREATION_POLL_INTERVAL: Nanos = Nanos::from_millis(20);
 
@@ -239,7 +239,7 @@ pub(super) async fn view_with_homes(
 ) -> Result<LiveView, GroupFailure> {
     let has_homes = || broker.view().topic(topic).is_some();
     if !has_homes() {
-        // Describing the topic triggers its creation, and is rejected until the topic exists.
+        // A request to describe the topic triggers its creation. The request is rejected until the topic exists.
         let describe = TopicDescribe { name: topic.into() };
         _ = broker.call(AdminRequest::call(describe)).await;
         for _ in 0..CREATION_POLLS_MAX {

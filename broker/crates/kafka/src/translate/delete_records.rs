@@ -16,8 +16,8 @@ use crate::{Broker, KafkaError};
 
 /// The offset that stands for the high watermark.
 const HIGH_WATERMARK: i64 = -1;
-/// Shorter request timeouts are raised to this. Clients may rely on a very short timeout, which works with an
-/// unreplicated Kafka because Kafka does not wait for an fsync.
+/// Shorter request timeouts are raised to this. Clients may use a very short timeout. Such a timeout is enough for an
+/// unreplicated Kafka, which does not wait for an fsync.
 const TIMEOUT_MS_MIN: i32 = 1_000;
 
 struct Deletion {
@@ -80,7 +80,8 @@ pub(super) async fn delete_records(
     DeleteRecordsResponse { topics, ..Default::default() }
 }
 
-/// Returns the response with the errors that can be determined from metadata, and the deletions still to be made.
+/// Returns the response and the deletions that remain to be made. The response already contains the errors that can be
+/// determined from metadata.
 async fn resolve(
     broker: &Broker,
     request: &DeleteRecordsRequest,

@@ -24,8 +24,8 @@ pub(super) const BROKER_LOGGER: i8 = 8;
 pub(super) const CLIENT_METRICS: i8 = 16;
 pub(super) const GROUP: i8 = 32;
 
-/// Estimated memory of a config or synonym with a short value in a response, counting both its decoded and encoded
-/// forms.
+/// Estimated memory that a response needs for one config or synonym with a short value. Counts both the decoded and the
+/// encoded form.
 pub(super) const CONFIG_BYTES: usize = 200;
 
 /// Tools show this text next to broker and group configs, which they cannot change.
@@ -213,8 +213,8 @@ pub(super) fn topic_configs(
             Some(value) => (value.into(), Source::Topic),
             // Kafka hides this config unless it is set.
             None if key == ConfigKey::INTERNAL_SEGMENT_BYTES => return None,
-            // Report at most the number of replicas that are listed, because tools raise an alarm if fewer in-sync
-            // replicas are listed than this config requires.
+            // Cap the value at the number of listed replicas, because tools raise an alarm if fewer in-sync replicas
+            // are listed than this config requires.
             None if key == ConfigKey::MIN_INSYNC_REPLICAS => {
                 let count = view.state().smallest_quorum().min(configs.listed_replicas_max());
                 (count.to_string(), Source::Default)

@@ -1,4 +1,5 @@
-//! ElectLeaders. Leadership is per lane, so an election moves all partitions in that lane.
+//! ElectLeaders. Leadership is per lane, so an election for one partition changes the leader of all partitions in its
+//! lane.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,8 @@ const UNCLEAN: i8 = 1;
 /// Estimated memory of one partition's result and error message, counting both the decoded and encoded forms.
 pub(super) const RESULT_BYTES: usize = 512;
 
-/// The most polls for the completion of a leadership transfer, 5 s in total. A transfer takes a few fsyncs.
+/// How many times to poll for the completion of a leadership transfer before giving up, which takes 5 s in total. A
+/// transfer takes a few fsyncs.
 const POLLS_MAX: usize = 250;
 const POLL_DELAY: Nanos = Nanos::from_millis(20);
 

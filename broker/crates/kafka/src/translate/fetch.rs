@@ -43,7 +43,8 @@ const TOPICS_PER_TURN: usize = 250;
 /// Number of partition results that are processed in one time slice.
 const RESULTS_PER_TURN: usize = 1_000;
 
-/// Heap bytes per partition from the end of the read until the response is encoded, assuming a long topic name.
+/// Heap bytes that each partition needs between the end of the read and the encoding of the response, assuming a long
+/// topic name.
 pub(super) const ANSWER_BYTES: usize = 640;
 
 /// The topics and partitions of a response, in response order. A long poll keeps this plan instead of the much larger
@@ -153,8 +154,8 @@ pub(super) async fn fetch(broker: &Broker, mut request: FetchRequest) -> FetchAn
     response.into()
 }
 
-/// The response for a throttled client, without partitions. Its throttle time is at least 1 ms, because clients
-/// otherwise reject a full response that has no partitions.
+/// The response for a throttled client. It lists no partitions, so its throttle time must be at least 1 ms: clients
+/// reject an empty response to a full fetch unless it is throttled.
 pub(super) fn throttled(broker: &Broker) -> FetchResponse {
     FetchResponse { throttle_time_ms: broker.fetch_throttle_ms().max(1), ..Default::default() }
 }
@@ -218,9 +219,10 @@ async fn read_plan(
     read_behind_empty_batches(broker, request, &partitions, &mut found).await;
     fill_response(broker, request, &partitions, &mut found, held_bytes).await;
 
-    // Delay a response without records in three cases, because the consumer would retry immediately: the broker is
-    // overloaded, a failed read is being hidden from the client, or only empty batches were found. The first two cases
-    // have no error code that the consumer could back off on, and some consumers do not advance past empty batches.
+    // Delay a response without records in three cases: the broker is overloaded, a failed read is being hidden from the
+    // client, or only empty batches were found. Without the delay, the consumer would retry immediately. In the first
+    // two cases, there is no error code that would make it back off. In the third, some consumers do not advance past
+    // the empty batches.
     let has_silent_error = found.values().any(|Found { result, .. }| {
         result.error == Some(ErrorCode::Overloaded) || hides_failed_read(broker, request, result)
     });
@@ -290,9 +292,9 @@ impl<'a> ResponseBuilder<'a> {
                 broker.version() >= STORAGE_ERROR_FROM && !may_be_kafka_go(broker, request);
             fill(&mut answer, &found.result, retries_storage_error);
             if found.batches.is_empty() && found.end_of_empty_batches().is_some() {
-                // Only empty batches were found, and they are not sent to kafka-go. That client considers a response
-                // broken if it has no batches while the fetch position is below the high watermark, so report the
-                // position as the high watermark.
+                // Only empty batches were found, and they are not sent to kafka-go. If a response has no batches
+                // although the fetch position is below the high watermark, kafka-go considers the response broken. So
+                // report the position as the high watermark.
                 answer.high_watermark = wanted.position.offset;
                 answer.last_stable_offset = answer.last_stable_offset.min(wanted.position.offset);
             }
@@ -476,7 +478,7 @@ pub(super) async fn read(
         bytes_min: not_negative(request.min_bytes),
         bytes_max,
         partitions,
-        // A client without a rack reaches a follower only by mistake, and must look for the leader.
+        // If a client without a rack reaches a follower, it has done so by mistake and must look for the leader.
         any_replica: rack.is_some(),
         read_committed: request.isolation_level == READ_COMMITTED,
     };
@@ -551,7 +553,8 @@ fn hides_failed_read(broker: &Broker, request: &FetchRequest, result: &FetchedPa
         && request.session_epoch == -1
 }
 
-/// Sets the error and the offset bounds. The Java consumer fails on any error code that is not listed here.
+/// Sets the error and the offset bounds. Only the error codes listed here are safe, because the Java consumer fails on
+/// any other.
 fn fill(
     answer: &mut FetchResponsePartition,
     result: &FetchedPartition,

@@ -44,8 +44,8 @@ pub(super) async fn list_groups(broker: &Broker, request: ListGroupsRequest) -> 
     ListGroupsResponse { groups, ..Default::default() }
 }
 
-/// The requested values, in lower case. This is a set because a request may contain any number of them, and every group
-/// is checked against them.
+/// The requested values, in lower case. This is a set because a request may contain any number of values, and every
+/// group must be checked against those values.
 struct Filter(BTreeSet<String>);
 
 impl Filter {
@@ -83,7 +83,7 @@ async fn list_own_groups(broker: &Broker) -> Result<Vec<ListedGroup>, KafkaError
 }
 
 /// Returns the coordinator partitions that this node leads. Fails if any coordinator partition has no live leader,
-/// since no node would list its groups.
+/// since no node would list that partition's groups.
 async fn own_homes(broker: &Broker) -> Result<Vec<u32>, KafkaError> {
     const UNAVAILABLE: KafkaError = KafkaError::COORDINATOR_NOT_AVAILABLE;
     let live = confirmed_live_view(broker).await.or(Err(UNAVAILABLE))?;

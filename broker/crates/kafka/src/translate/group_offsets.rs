@@ -44,15 +44,15 @@ use crate::{Broker, KafkaError, ids};
 const MEMBER_EPOCHS_FROM: i16 = 9;
 /// The first version of OffsetCommit and OffsetFetch that names topics by their ids.
 const TOPIC_IDS_FROM: i16 = 10;
-/// The first version of OffsetFetch that has an error for the whole group. The next constant is the first version that
-/// has several groups.
+/// The first version of OffsetFetch whose response has a group-level error. The next constant is the first version that
+/// supports several groups per request.
 const GROUP_ERROR_FROM: i16 = 2;
 const BATCHED_FROM: i16 = 8;
 
 /// The offset of a partition without a committed offset.
 const NO_OFFSET: i64 = -1;
 
-/// Finds a topic by its id or by its name, whichever the version of the request has.
+/// Finds a topic by id or by name, depending on the request version.
 fn find_topic<'a>(
     broker: &Broker,
     view: &'a View,
@@ -81,7 +81,8 @@ pub(super) async fn offset_commit(
     };
     let view = view_for_commit(broker, &request.group_id, &request.topics).await;
 
-    // Each partition in the request is mapped to its id if it is sent to the coordinator, and to its error otherwise.
+    // Map each partition in the request to its id or to its error. Only the partitions with an id are sent to the
+    // coordinator.
     let mut changes = Vec::new();
     let mut outcomes = Vec::new();
     for topic in &request.topics {
@@ -145,7 +146,7 @@ pub(super) fn offset_change(
     if text.len() > OFFSET_TEXT_BYTES_MAX {
         return Err(KafkaError::OFFSET_METADATA_TOO_LARGE);
     }
-    // Kafka stores a negative offset, and its clients read that as no offset.
+    // Kafka stores a negative offset as is, and its clients interpret it as "no offset".
     let Ok(offset) = u64::try_from(wanted.committed_offset) else {
         return Ok(OffsetChange::Remove(partition));
     };
@@ -289,9 +290,9 @@ fn member_of(wanted: &OffsetFetchRequestGroup) -> Option<MemberClaim> {
 
 /// Whether a broker that is not the coordinator should forward this fetch to the coordinator.
 ///
-/// This is for librdkafka's admin client, which keeps using a former coordinator as long as that broker is up, and
-/// crashes on `NOT_COORDINATOR`. We recognize the admin client because its requests name no member and, by default, do
-/// not require stable offsets.
+/// Forwarding is needed for librdkafka's admin client. That client keeps using a former coordinator as long as the
+/// broker is up, and it crashes on `NOT_COORDINATOR`. We recognize the admin client because its requests name no member
+/// and, by default, do not require stable offsets.
 fn is_relayed(broker: &Broker, member: &Option<MemberClaim>, requires_stable: bool) -> bool {
     let may_be_admin = broker.client_family().is_librdkafka() && member.is_none();
     may_be_admin && !requires_stable
@@ -428,8 +429,8 @@ impl<'a> OffsetReader<'a> {
     /// Returns the leader epoch of a committed offset, or `None` if that epoch is above the epoch that Metadata reports
     /// to this client.
     ///
-    /// A client that has seen the higher epoch may ignore the partition's leader until Metadata reports that epoch too,
-    /// which may never happen. In a single-replica lane, for example, each startup increases the epoch stored in
+    /// A client that has seen the higher epoch may ignore the partition's leader until Metadata reports that epoch too.
+    /// Metadata may never do so. In a single-replica lane, for example, each startup increases the epoch stored in
     /// batches, but not the epoch in Metadata.
     fn leader_epoch(&self, view: &View, committed: &CommittedOffset) -> Option<i32> {
         // A stored 0 means unknown.
@@ -457,8 +458,8 @@ impl<'a> OffsetReader<'a> {
         }
     }
 
-    /// Asks the coordinator on another broker. Only native requests can be forwarded, and the pages of a native request
-    /// cover all of a group's partitions.
+    /// Asks the coordinator on another broker. Only native requests can be forwarded, and a native request pages
+    /// through all of a group's partitions.
     async fn read_elsewhere(&mut self, wanted: Option<&[PartitionId]>) -> Result<(), KafkaError> {
         let mut next = wanted.map_or(Some(PartitionId(0)), |wanted| wanted.first().copied());
         while let Some(first) = next {

@@ -2,7 +2,8 @@
 //! change.
 //!
 //! 1. The request's positions are stored in the session.
-//! 2. The partitions that have been read to the end are watched. If no others remain, the request waits for a change.
+//! 2. The partitions that have been read to the end are watched. If no other partitions remain, the request waits for a
+//!    change.
 //! 3. The remaining and the changed partitions are read as in a full fetch, with the same permission and epoch checks.
 //! 4. If their records still have to be loaded from the bucket, the request continues as a long poll on all partitions.
 //!
@@ -95,8 +96,8 @@ async fn fetch_changes(
         broker.now().monotonic + Nanos::from_millis(wait_ms.min(FETCH_WAIT_MS_MAX).into());
     let is_watching = watch(broker, session, request, deadline).await;
 
-    // A watch reports that records have arrived, but not how many bytes. So if `min_bytes` may need more than one
-    // batch, the request continues as a long poll on all partitions.
+    // A watch reports that records have arrived, but not how many bytes. So if one batch may be too small to satisfy
+    // `min_bytes`, the request continues as a long poll on all partitions.
     let counts_bytes = request.min_bytes > BATCH_BYTES_MIN && session.borrow().due_count() > 0;
     let is_long_poll = counts_bytes || !is_watching;
     if is_long_poll {
@@ -115,8 +116,8 @@ async fn fetch_changes(
         response = read_due(broker, session, request, Some(deadline)).await?;
     }
 
-    // The response is empty, so the client would retry immediately, and the retry would return without waiting too.
-    // Back off to avoid a busy loop.
+    // The response is empty, so the client would retry immediately, and the retry would not wait either. Back off to
+    // avoid a busy loop.
     if response.responses.is_empty() && (!is_watching || session.borrow().has_unfinished()) {
         let pause_ms = remaining_ms(broker, deadline).min(RETRY_AFTER_MS);
         broker.sleep(Nanos::from_millis(pause_ms.into())).await;
@@ -124,7 +125,7 @@ async fn fetch_changes(
     Some(response)
 }
 
-/// Reads the due partitions, as a long poll if a deadline is given. Returns a response without the unchanged
+/// Reads the due partitions, as a long poll if a deadline is given. Returns a response that omits the unchanged
 /// partitions, or `None` if the session must be closed.
 async fn read_due(
     broker: &Broker,
@@ -135,8 +136,8 @@ async fn read_due(
     let count_max = (broker.room_bytes() / ANSWER_BYTES).max(PARTITIONS_MIN);
     let plan = Plan::of_session(broker, &session.borrow().first_due(count_max))?;
 
-    // If memory is too short to read all due partitions, do not wait. A long poll on some of them would delay the
-    // others.
+    // If there is not enough memory to read all due partitions, do not wait. A long poll on some of them would delay
+    // the others.
     let deadline = deadline.filter(|_| session.borrow().due_count() <= count_max);
     let wait_ms = deadline.map_or(0, |deadline| remaining_ms(broker, deadline));
     let mut response = answer(broker, request, &plan, wait_ms).await;

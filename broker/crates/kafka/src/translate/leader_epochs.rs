@@ -4,9 +4,9 @@
 //! extending to the end of the leader's log. Reporting the high watermark would be wrong: a follower may have served
 //! records that the leader has not fsynced yet, and an end offset below a consumer's position rewinds that consumer.
 //!
-//! A consumer may also ask about an epoch above the lane's, if the records were copied from another cluster or written
-//! by a single-replica lane. Such a consumer gets the same response, because "unknown epoch" would make it jump to the
-//! end of the partition.
+//! A consumer may also ask about an epoch higher than the lane's epoch, if the records were copied from another cluster
+//! or written by a single-replica lane. Such a consumer gets the same response, because "unknown epoch" would make it
+//! jump to the end of the partition.
 
 use corelog_protocol::access::Operation;
 use corelog_protocol::message::{OffsetSearch, OffsetsQuery};

@@ -85,7 +85,7 @@ pub(super) async fn call_coordinator(
     call_leaders(broker, &[LeaderRequest::Group { home, request }]).await.pop()
 }
 
-/// Forwards a dynamic member's leave request after it failed with `error`. Returns whether the member has now been
+/// Forwards a dynamic member's leave request that has failed with `error`. Returns whether the member has now been
 /// removed.
 ///
 /// Clients do not retry a leave. After `NOT_COORDINATOR`, the member would keep its partitions for a whole session

@@ -133,13 +133,14 @@ pub(super) async fn list_offsets(
 
 /// Fills in one partition's response. Fields that are not set here stay -1.
 ///
-/// The leader epoch in the response is that of the record at the offset, so only the high watermark gets the current
-/// epoch. If a client got the current epoch for an older record, it would see the epochs of the following records as
-/// going backward.
+/// The leader epoch in the response must be the epoch of the record at the returned offset, so the current epoch is
+/// reported only with the high watermark. If a client got the current epoch for an older record, the epoch would appear
+/// to go backward as the client read the following records.
 fn fill(response: &mut ListOffsetsResponsePartition, asked: &Asked, answer: &OffsetsAnswer) {
     match (asked.wanted, answer.offset_at) {
         (Wanted::LogStart, _) => response.offset = answer.log_start.0.cast_signed(),
-        // A client that reads committed records gets no offset at or above the last stable offset.
+        // If no offset was found, report `committed_end`. For a client that reads only committed records, the caller
+        // has set that field to the last stable offset.
         (Wanted::LocalStart, offset) => {
             response.offset = offset.unwrap_or(answer.committed_end).0.cast_signed();
         }

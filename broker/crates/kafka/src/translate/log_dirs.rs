@@ -18,7 +18,7 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// Heap bytes of a partition in the response, and in its encoding.
+/// Heap bytes per partition, counting both the response and its encoding.
 const PARTITION_BYTES: usize = 96;
 
 /// A topic name and a partition number.
@@ -70,8 +70,8 @@ pub(super) async fn describe_log_dirs(
     }
 }
 
-/// The partitions that belong to the queried node, in the sense that a replica on this broker would be reported under
-/// that node.
+/// The partitions that belong to the queried node. If this broker has a replica of such a partition, the replica is
+/// reported under that node.
 fn partitions_of_node<'v>(
     broker: &Broker,
     view: &'v View,

@@ -32,7 +32,7 @@ const OPERATIONS_OMITTED: i32 = i32::MIN;
 const CREATIONS_MAX: usize = 32;
 
 /// If a client has waited this long for the list of all topics and the ACL rules have changed in the meantime, the list
-/// is rebuilt. This is attempted only a few times.
+/// is rebuilt. The list is rebuilt at most a few times.
 const RIGHTS_AGE_MAX: Nanos = Nanos::from_millis(500);
 const LIST_ATTEMPTS_MAX: usize = 4;
 
@@ -75,8 +75,8 @@ impl<'a> Wanted<'a> {
             let names = topics.iter().map(|topic| topic.name.as_deref());
             return names.collect::<Option<_>>().map(Self::Names);
         }
-        // Versions 10 and 11 have the topic id field but must not use it. As in Kafka, names are ignored if there are
-        // also ids.
+        // Versions 10 and 11 have the topic id field, but clients must not use it. As in Kafka, names are ignored if
+        // there are also ids.
         (version >= 12).then_some(Self::Ids(ids))
     }
 
@@ -130,9 +130,9 @@ pub(super) async fn metadata(broker: &Broker, request: MetadataRequest) -> Metad
         cluster = Cluster::confirmed(broker).await;
     }
 
-    // A request with a few names can produce a response with many partitions, so it waits for its own time slice. A
-    // request with many names does not wait: its size already limits how often it can be sent, and it would hold a lot
-    // of memory while waiting.
+    // A request with a few names can produce a response with many partitions, so such a request waits for its own time
+    // slice. A request with many names does not wait: its size already limits how often it can be sent, and it would
+    // hold a lot of memory while waiting.
     let response_bytes = wanted.response_bytes(&cluster);
     let name_count = request.topics.as_ref().map_or(0, Vec::len);
     if response_bytes > description_bytes("", SLICE_ITEMS) && name_count <= SLICE_ITEMS {
@@ -185,9 +185,9 @@ fn without_topics(
     cluster: &Cluster,
     request: &MetadataRequest,
 ) -> MetadataResponse {
-    // librdkafka also gets the nodes that were recently alive: if a coordinator that it remembers disappears from the
-    // list, its next `send_offsets_to_transaction` never returns. Other clients get only live nodes, because the Java
-    // tools ask every listed node for its groups.
+    // For librdkafka, also list the nodes that were recently alive. If librdkafka remembers a coordinator and that node
+    // disappears from the list, the next `send_offsets_to_transaction` never returns. Other clients get only live
+    // nodes, because the Java tools ask every listed node for its groups.
     let lists_recent = broker.client_family().is_librdkafka();
     let listed = cluster.nodes().filter(|node| {
         cluster.is_live(node) || lists_recent && cluster.live().was_recently_live(node.broker)
@@ -362,8 +362,8 @@ pub(super) async fn describe_topic_partitions(
     request: DescribeTopicPartitionsRequest,
 ) -> DescribeTopicPartitionsResponse {
     let page = partitions_page(broker, &Cluster::confirmed(broker).await, &request);
-    // A page is small enough to build before reserving memory. The reservation is still needed, because the response
-    // stays in memory until a slow client has read it.
+    // A page is small, so it can be built before its memory is reserved. The reservation is still needed, because the
+    // response stays in memory until a slow client has read it.
     let topic_bytes = |topic: &DescribeTopicPartitionsResponseTopic| {
         description_bytes(topic.name.as_deref().unwrap_or_default(), topic.partitions.len())
     };

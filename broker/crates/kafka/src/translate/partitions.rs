@@ -23,8 +23,8 @@ pub(super) struct Resolver {
 }
 
 impl Resolver {
-    /// Uses the shard's view if it contains all `named` partitions. Only a confirmed view may report that a partition
-    /// does not exist (I19).
+    /// Uses the shard's view if it contains all `named` partitions. A partition may be reported as nonexistent only on
+    /// the basis of a confirmed view (I19).
     pub async fn new<'a>(
         broker: &Broker,
         operation: Operation,

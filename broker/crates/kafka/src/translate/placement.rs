@@ -59,7 +59,7 @@ impl Placement {
     }
 }
 
-/// The cluster at one moment, as far as the client may describe it.
+/// A snapshot of the cluster, limited to what the client is allowed to describe.
 pub(super) struct Cluster {
     broker: Broker,
     live: LiveView,
@@ -95,7 +95,8 @@ impl Cluster {
         ids::cluster_name(self.broker.identity().cluster)
     }
 
-    /// The node for admin requests. Any broker forwards them to the controller from its shard 0.
+    /// The node that clients should send admin requests to. On any broker, shard 0 forwards these requests to the
+    /// controller.
     pub fn controller(&self) -> i32 {
         self.live.view.own_node(ShardId(0)).map_or(NO_NODE, |node| node.id)
     }
@@ -167,7 +168,7 @@ impl Cluster {
 
 /// Returns metadata that a quorum has just confirmed (I19).
 ///
-/// For librdkafka, the broker waits while it is starting up or has no quorum, because a rejection would close the
+/// If the broker is starting up or has no quorum, a request from librdkafka waits, because a rejection would close the
 /// client's last connection. The client would then start over from its bootstrap brokers, and an open transaction could
 /// hang.
 pub(super) async fn live_view(broker: &Broker) -> Result<LiveView, Refusal> {

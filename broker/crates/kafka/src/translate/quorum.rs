@@ -77,8 +77,8 @@ fn describe(
         return Err(Failure::new(KafkaError::NOT_LEADER_OR_FOLLOWER, message));
     };
 
-    // The controller reports only whether it is in contact with a member, not that member's progress. So every member
-    // in contact is reported as being at the high watermark.
+    // The controller reports whether it is in contact with a member, but not the member's progress. So if the
+    // controller is in contact with a member, that member is reported as having reached the high watermark.
     let high_watermark = status.version.cast_signed();
     let state_of = |&id: &BrokerId| {
         let has_contact = status.broker(id).is_some_and(|member| member.is_alive == Some(true));

@@ -113,7 +113,7 @@ fn check_component(component: &DescribeClientQuotasRequestComponent) -> Result<(
 }
 
 fn matches_filter(filter: &DescribeClientQuotasRequest, entity: &QuotaEntity) -> bool {
-    // A strict filter matches only entities whose types it names.
+    // A strict filter matches an entity only if the filter names all of the entity's types.
     let part_count = parts_of(entity).count();
     if part_count == 0 || filter.strict && part_count != filter.components.len() {
         return false;

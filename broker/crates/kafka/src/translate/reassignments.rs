@@ -30,7 +30,7 @@ use crate::message::{
 };
 use crate::{Broker, KafkaError};
 
-/// A new assignment whose brokers all hold a replica of the partition's lane.
+/// A new assignment in which every broker holds a replica of the partition's lane.
 #[derive(Clone, Copy)]
 struct Target {
     lane: LaneId,
@@ -159,7 +159,8 @@ fn target_of(
     })
 }
 
-/// Transfers leadership of each lane for which all partitions in the request ask for the same new leader.
+/// Transfers the leadership of a lane if the request names the same new leader for all of the lane's partitions that it
+/// lists.
 async fn change_leaders(broker: &Broker, plans: &mut [TopicPlan]) {
     let mut wishes: BTreeMap<LaneId, BTreeSet<BrokerId>> = BTreeMap::new();
     for (_, target) in plans.iter().flat_map(TopicPlan::accepted) {
@@ -262,7 +263,7 @@ fn listed_target<'a>(topic: &Topic, lane: &'a LaneRecord) -> Option<&'a [LaneRep
     (target.len().max(lane.replicas.len()) <= topic.configs.listed_replicas_max()).then_some(target)
 }
 
-/// The lane of a partition, if the list shows its move.
+/// Returns the partition's lane, if ListPartitionReassignments shows that lane's move.
 fn moving_lane<'a>(cluster: &'a Cluster, topic: &Topic, index: i32) -> Option<&'a LaneRecord> {
     let assignment = topic.assignments.get(usize::try_from(index).ok()?)?;
     let lane = cluster.live().view.lane(assignment.lane)?;

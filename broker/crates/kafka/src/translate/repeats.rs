@@ -1,5 +1,5 @@
 //! Limits duplicate names in a request. A request could name one large resource many times, and the response would
-//! contain a copy for each.
+//! contain one copy per occurrence.
 
 use std::collections::BTreeSet;
 

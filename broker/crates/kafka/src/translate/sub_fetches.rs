@@ -1,9 +1,9 @@
 //! Fills up the response for a lagging consumer.
 //!
 //! One native fetch returns only a few MiB, to keep its step short, but a distant consumer needs much more per round
-//! trip. So additional sub-fetches collect the batches that are in memory until the client's limits are reached. They
-//! include only the partitions that have more data, so idle shards cost nothing. A final sub-fetch makes the logs load
-//! the data for the next response.
+//! trip. So additional sub-fetches collect in-memory batches until the response reaches the client's limits. These
+//! sub-fetches include only the partitions that have more data, so idle shards cost nothing. A final sub-fetch makes
+//! the logs load the data for the next response.
 
 use std::collections::BTreeMap;
 
@@ -125,8 +125,8 @@ impl Filling {
 
     /// Plans the next sub-fetch. Returns `None` if the response is complete.
     fn next_sub_fetch(&self, broker: &Broker) -> Option<SubFetch> {
-        // A client may never read its response, which then stays in memory. So let the response grow only while at
-        // least as much memory remains for the other clients of the same account.
+        // A client might never read its response, and the response would then stay in memory. So let the response grow
+        // only while it is no larger than the memory that remains for the account's other clients.
         let account_room = broker.room_bytes().saturating_sub(self.bytes) / 2;
         let room = self.bytes_max.saturating_sub(self.bytes).min(account_room);
         let average_batch_bytes = self.bytes.checked_div(self.batch_count)?;

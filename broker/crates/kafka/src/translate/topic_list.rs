@@ -1,4 +1,5 @@
-//! The topic list: the encoded `topics` field of a Metadata response that lists all topics of a large cluster.
+//! The topic list: the encoded `topics` field of a Metadata response, used when a client asks for all topics of a large
+//! cluster.
 //!
 //! The list can be megabytes long, and after a restart hundreds of clients ask for it at the same time. So a
 //! translation only specifies which list it needs. The shard encodes the list in time slices, and sends the same
@@ -16,12 +17,13 @@ use crate::Broker;
 use crate::codec::{DecodeError, Field, Reader, Writer};
 use crate::message::{Api, MetadataRequest, MetadataResponse};
 
-/// Topics and partitions per time slice, which takes about a third of a millisecond. A topic is never split.
+/// The number of topics and partitions encoded per time slice. Such a slice takes about a third of a millisecond. A
+/// topic is never split.
 pub(super) const SLICE_ITEMS: usize = 1_024;
 /// The size of one piece of the list, chosen so that the buffer pool does not round it up.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// A topic list, which exists from the first request for it until it is released.
+/// A topic list. It is created when a client first requests it, and exists until it is released.
 pub struct TopicList {
     /// The shard handle of the first client that asked for the list.
     broker: Broker,

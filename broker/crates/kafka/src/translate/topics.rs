@@ -187,9 +187,10 @@ fn partition_limit() -> String {
     format!("a topic has 1 to {PARTITIONS_PER_TOPIC_MAX} partitions")
 }
 
-/// Checks the requested replication factor. Every topic really gets the replication factor of its lanes. A client may
-/// ask for fewer replicas, and then sees only that many. A client may also ask a standalone broker for more replicas,
-/// because Kafka Connect and other tools ask for 3 by default and could not be tried out otherwise.
+/// Checks the requested replication factor. A topic's actual replication factor is always that of its lanes. A client
+/// may ask for fewer replicas, and then sees only that many. A client may also ask a standalone broker for more
+/// replicas, because Kafka Connect and other tools ask for 3 by default and would otherwise not work against a
+/// standalone broker.
 fn check_replicas(view: &View, wanted: i16) -> Result<(), Failure> {
     let real = i32::from(view.state().new_topic_replicas());
     match i32::from(wanted) {

@@ -1,5 +1,5 @@
 //! The requests used by Kafka's transaction tool (KIP-664): ListTransactions, DescribeTransactions, DescribeProducers,
-//! and WriteTxnMarkers, which it uses to abort.
+//! and WriteTxnMarkers, which the tool uses to abort a transaction.
 
 use std::collections::BTreeMap;
 
@@ -45,7 +45,8 @@ const ABORT_POLL_INTERVAL: Nanos = Nanos::from_millis(100);
 /// Limits on the size of an id pattern and on the memory of its compiled program.
 const PATTERN_BYTES_MAX: usize = 1 << 10;
 const PROGRAM_BYTES_MAX: usize = 16 << 10;
-/// Bytes of transactional ids matched per turn. The largest allowed pattern takes about a millisecond for this many.
+/// How many bytes of transactional ids are matched per turn. With the largest allowed pattern, matching them takes
+/// about a millisecond.
 const MATCHED_BYTES_PER_TURN: usize = 128;
 
 fn state_name(state: TransactionState) -> &'static str {
@@ -103,7 +104,7 @@ async fn list(
     let own = live.view.own_node(broker.identity().shard).map(|node| node.id);
     let mut states = Vec::new();
     for (home, assignment) in (0..).zip(homes.assignments.iter()) {
-        // A leaderless coordinator partition would be missing from every node's response.
+        // If a coordinator partition has no leader, no node would list its transactions.
         let leader = live
             .live_leader_node(assignment.lane)
             .ok_or(KafkaError::COORDINATOR_LOAD_IN_PROGRESS)?;
@@ -267,7 +268,7 @@ pub(super) async fn describe_producers(
     DescribeProducersResponse { topics, ..Default::default() }
 }
 
-/// Returns a partition's producers, and can request the abort of one producer's transaction.
+/// Returns a partition's producers. Can also request an abort of one producer's transaction.
 async fn producers(
     broker: &Broker,
     topic: &str,

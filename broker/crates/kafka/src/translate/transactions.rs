@@ -263,13 +263,13 @@ async fn stage_offsets(
     Ok(())
 }
 
-/// Maps a negative id or epoch to one that no producer has.
+/// A negative id or epoch is mapped to a value that matches no producer.
 fn producer_of(id: i64, epoch: i16) -> ProducerEpoch {
     ProducerEpoch { id: ProducerId(id.cast_unsigned()), epoch: epoch.cast_unsigned() }
 }
 
-/// Returns the shard's view if it is sufficient, as it usually is. Only a confirmed view may report that a partition
-/// does not exist (I19).
+/// Returns the shard's view if it is sufficient, as it usually is. A partition may be reported as nonexistent only on
+/// the basis of a confirmed view (I19).
 pub(super) async fn view_that(
     broker: &Broker,
     is_enough: impl FnOnce(&View) -> bool,

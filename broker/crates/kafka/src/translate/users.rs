@@ -116,7 +116,7 @@ pub(super) async fn alter_user_scram_credentials(
     response
 }
 
-/// The change of one user's password for one mechanism.
+/// A change to one user's password for one mechanism.
 struct Alteration<'a> {
     mechanism: i8,
     /// The new password's credentials, or `None` if the password is being deleted.

@@ -87,8 +87,8 @@ pub(super) fn parse_newest(
         let number = list.extension(NUMBER).map(<[u8]>::to_vec);
         Reverse((list.fields.this_update.to_system_time(), number))
     });
-    // Let rustls validate the lists first. It rejects some kinds that our parser accepts, such as delta lists, and such
-    // a list must not replace a complete one.
+    // Let rustls validate the lists first. rustls rejects some kinds of list that our parser accepts, such as delta
+    // lists. A list of that kind must not replace a complete list.
     let all: Vec<_> = authorities.iter().collect();
     verifier::build(&all, lists.iter()).map_err(|error| wrong(error.to_string()))?;
 

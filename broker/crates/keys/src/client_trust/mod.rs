@@ -40,7 +40,7 @@ pub(crate) enum Distrust {
     Signer,
 }
 
-/// Identifies a CA by the position of the first certificate in the file that has the CA's name and key. A certificate
+/// Identifies a CA by a position in the file: that of the first certificate with the CA's name and key. A certificate
 /// renewed with the same key therefore has the same id.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct AuthorityId(usize);
@@ -68,8 +68,8 @@ impl ClientTrust {
     /// For each CA in file order, returns the reason it is not trusted at `now`, if any.
     pub(crate) fn distrust(&self, now: SystemTime) -> Vec<Option<Distrust>> {
         let mut reasons: Vec<_> = self.authorities.iter().map(|one| one.distrust(now)).collect();
-        // A CA is not trusted if its signer is not. Each pass propagates this at least one level down the certificate
-        // chains.
+        // If a CA's signer is untrusted, the CA is untrusted too. Each pass propagates this at least one level down the
+        // certificate chains.
         loop {
             let trusted: Vec<_> = self.trusted(&reasons).map(|authority| authority.id).collect();
             let mut has_changed = false;
@@ -93,8 +93,8 @@ impl ClientTrust {
         Ok(Arc::new(ClientVerifier::new(self.trusted(&self.distrust(now)), &self.lists)?))
     }
 
-    /// The expiry of the trusted CA that expires first. If no CA is trusted, which means that no client can log in with
-    /// a certificate, the untrusted CAs are considered instead.
+    /// The expiry of the trusted CA that expires first. If no CA is trusted, no client can log in with a certificate.
+    /// In that case the untrusted CAs are considered instead.
     pub(crate) fn expiry(&self, now: SystemTime) -> Option<Expiry> {
         let reasons = self.distrust(now);
         let trusted = self.trusted(&reasons).map(|authority| &authority.der);
@@ -178,8 +178,8 @@ fn parse_authorities(file: &Content) -> Result<Vec<Authority>, KeyError> {
     Ok(authorities)
 }
 
-/// Returns the CA in `tls.client_ca` whose key signed a certificate or revocation list that names `issuer`, if there is
-/// one.
+/// Returns the CA in `tls.client_ca` whose key signed `signed`, if any. `signed` is a certificate or revocation list
+/// that names `issuer` as its issuer.
 fn signer(authorities: &[Authority], issuer: &Name, signed: &[u8]) -> Option<AuthorityId> {
     let (message, signature) = split_signed(signed).ok()?;
     let algorithms = PROVIDER.signature_verification_algorithms.all;

@@ -47,7 +47,8 @@ impl ClientVerifier {
                 named.is_none_or(|authority| list.signer == Some(authority.id))
             };
             // Revocation lists are configured, but none applies to this group's CAs. Leave the group out, so that its
-            // clients are rejected. If it were given no list, rustls would skip revocation checks.
+            // clients are rejected. If the group's verifier were built without a list, rustls would skip revocation
+            // checks.
             if !lists.is_empty() && !lists.iter().any(|list| fits(&list)) {
                 continue;
             }
@@ -95,7 +96,7 @@ impl ClientCertVerifier for ClientVerifier {
         for group in &self.groups {
             match group.verify_client_cert(leaf, chain, now) {
                 Ok(verified) => return Ok(verified),
-                // Keep the error from the group that has the client's issuer.
+                // Keep the error from the group that contains the issuer of the client's certificate.
                 Err(error) => {
                     if matches!(refusal, Error::InvalidCertificate(UnknownIssuer | BadSignature)) {
                         refusal = error;

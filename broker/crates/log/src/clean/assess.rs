@@ -13,8 +13,8 @@ use super::swap::CleanContext;
 use crate::format::WRITE_GROUPS_START;
 use crate::store::segment::{CleaningState, IndexLocation, SealedSegment};
 
-/// The number of ticks for which a half-live segment waits before it is rewritten, because its remaining entries often
-/// expire soon. A segment with less live data waits for a proportionally shorter time.
+/// How many ticks a half-live segment waits before it is rewritten. The wait helps because the segment's remaining
+/// entries often expire soon. A segment with less live data waits for a proportionally shorter time.
 const WAIT_TICKS: u64 = 120;
 
 pub struct Assessment {
@@ -58,8 +58,9 @@ impl Cleaner {
         let sealed = cx.segments.sealed();
 
         let Some(oldest) = sealed.front() else { return false };
-        // A log that starts at LSN 0 can bring a new follower up to date without a snapshot. So a replicated log keeps
-        // its first segment, even one without batches, until the oldest segment that does contain batches has expired.
+        // If the log starts at LSN 0, a new follower can catch up without a snapshot. So a replicated log keeps its
+        // first segment even if that segment has no batches. The first segment stays until the oldest segment with
+        // batches has expired.
         let decisive = if cx.common.config.replicated && oldest.first_lsn == Lsn(0) {
             sealed.iter().find(|sealed| !sealed.parts.is_empty())
         } else {
@@ -88,7 +89,7 @@ impl Cleaner {
             / sealed.batch_bytes.max(1);
 
         // A tiny segment is cheap to rewrite, so remove its superseded records immediately, unless a running compaction
-        // scan may find more.
+        // scan may find more of them.
         let is_cheap = superseded.bytes > 0
             && !cx.compactor.is_scanning()
             && file_bytes <= cx.common.config.segment_bytes / 64;
@@ -120,7 +121,7 @@ impl Cleaner {
         // extends past that checkpoint is rewritten only for a strict compaction cycle.
         //
         // A rewrite fails when it reads a corrupt entry. So a corrupt segment can be rewritten only once it has fully
-        // expired, because the rewrite then does not read it.
+        // expired, because a fully expired segment does not have to be read.
         let is_corrupt = cx.damage.next_corrupt(first_lsn).is_some_and(|lsn| lsn < end_lsn);
         let is_possible = self.may_rewrite(cx, sealed)
             && (end_lsn <= cx.cleanable_end || superseded.is_strict)

@@ -1,8 +1,9 @@
 //! Erasure: removes the data of deleted topics from all of the log's files, whether or not that frees space.
 //!
-//! A segment may contain deleted data if it has batches of a deleted partition, or if it may be a reused file with old
-//! bytes after its write groups. The cleaner rewrites such segments into new files, and no file is reused in the
-//! meantime. Rewritten segments are recognized after a restart, so an interrupted erasure resumes where it left off.
+//! A segment may contain deleted data in two cases: it has batches of a deleted partition, or its file may have been
+//! reused. A reused file still holds old bytes after the segment's write groups. The cleaner rewrites such segments
+//! into new files, and no file is reused in the meantime. Rewritten segments are recognized after a restart, so an
+//! interrupted erasure resumes where it left off.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};

@@ -51,8 +51,8 @@ impl LiveMap {
 
     /// Called after the reader has processed the entry with this header.
     pub fn on_entry(&mut self, header: &EntryHeader) {
-        // Open the stretches that begin at or before this entry. Then close the stretch of the
-        // entry's partition, if this batch has its last offset.
+        // Open the stretches that begin at or before this entry. Then, if this batch contains the last offset of its
+        // partition's open stretch, close that stretch.
         while let Some(stretch) = self.ahead.pop_if(|stretch| stretch.first_lsn < header.next_lsn())
         {
             self.open.insert(stretch.partition, stretch.end_offset);

@@ -158,8 +158,8 @@ impl Cleaner {
         }
         self.watch_space(cx);
 
-        // Do not start a rewrite until the files replaced by the previous one are gone. Recovery knows to ignore those
-        // files only from the header of the segment that replaced them, and a new rewrite could replace that header.
+        // Do not start a rewrite until the files replaced by the previous one are gone. Only the header of the
+        // replacement segment tells recovery to ignore those files, and a new rewrite could replace that header.
         if !self.removals.is_empty() {
             return;
         }
@@ -200,16 +200,16 @@ impl Cleaner {
     }
 
     fn remove(&mut self, cx: &CleanContext<'_, '_>, sealed: &SealedSegment) {
-        // If free space is below the disk reserve, delete the file to free its space. A reused file would just fill up
-        // with new records.
+        // If free space is below the disk reserve, delete the file instead of reusing it. A reused file would just fill
+        // up with new records.
         let is_reserve_whole =
             cx.common.free_bytes.is_none_or(|free| free >= cx.common.config.reserve_bytes);
-        // Do not reuse a file that is too small. Do not reuse a file that was sealed less than half full either,
+        // Do not reuse a file that is too small. Also skip a file that was less than half full when it was sealed,
         // because it is larger than the next segment needs to be.
         let is_worth_keeping = sealed.file_bytes >= cx.reusable_bytes
             && (sealed.is_unused || 2 * sealed.written_bytes() >= sealed.file_bytes);
-        // The metadata lane does not keep spare files waiting: it rarely needs another segment, and it does not monitor
-        // free space, so it would not release them when space runs low.
+        // The metadata lane does not hold on to spare files. It rarely needs another segment, and because it does not
+        // monitor free space, it would not release the files when space runs low.
         let ticks = if cx.common.config.has_topics() { SPARE_TICKS } else { 0 };
         let until = cx.io.now.monotonic + cx.common.config.ticks(ticks);
         self.removals.push(sealed, is_reserve_whole && is_worth_keeping, until);
@@ -356,8 +356,8 @@ impl Cleaner {
         }
     }
 
-    /// Called when a disk request for an old segment's file completes. The last request may leave a spare file for
-    /// reuse.
+    /// Called when a disk request for an old segment's file completes. After the last such request, the file may become
+    /// a spare for reuse.
     pub fn on_removal_done(
         &mut self,
         common: &mut Common,
@@ -374,7 +374,8 @@ impl Cleaner {
         }
     }
 
-    /// Continues removing a discarded spare file: close it, remove it, and during an erasure fsync the directory.
+    /// Continues removing a discarded spare file. The steps are to close the file, to remove it and, during an erasure,
+    /// to fsync the directory.
     pub fn on_spare_done(
         &self,
         common: &mut Common,

@@ -17,8 +17,8 @@ use crate::step::Body;
 use crate::store::segment::{ActiveSegment, Indexed};
 use crate::write::write_group::OpenWriteGroup;
 
-/// Size of the write groups in a rewritten segment, in bytes. A producer's write may have to wait for the write of one
-/// such group, which takes 0.2 ms at 1.3 GB/s.
+/// Size of the write groups in a rewritten segment, in bytes. A producer's write may have to wait while one such group
+/// is written, which takes 0.2 ms at 1.3 GB/s.
 const WRITE_GROUP_BYTES: usize = 256 << 10;
 
 /// Blocks waiting to be written. They hold a reference to their buffer pool slot.

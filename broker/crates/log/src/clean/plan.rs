@@ -1,8 +1,9 @@
 //! Chooses the run of adjacent segments to rewrite. This is pure computation.
 //!
 //! The emptiest segment goes first, as in the greedy policy of Rosenblum and Ousterhout, "The Design and Implementation
-//! of a Log-Structured File System" (1992). A segment is rewritten once at most half of it is live. As a result, the
-//! cleaner writes no more than it frees, and sealed segments occupy at most twice the size of their live data (I16).
+//! of a Log-Structured File System" (1992). A segment is rewritten when no more than half of it is live. As a result,
+//! the cleaner writes no more than it frees, and sealed segments occupy at most twice the size of their live data
+//! (I16).
 
 use std::ops::Range;
 
@@ -46,7 +47,8 @@ pub fn choose_run(
     let kept_max = (2 * tiny_bytes).max(if is_space_low { 0 } else { segment_bytes / 2 });
     let mut kept = first.kept_bytes;
     let mut total = first.file_bytes;
-    // Space is reclaimed only when the whole rewrite finishes, so limit the amount that it reads to a few segments.
+    // Space is reclaimed only when the whole rewrite finishes, so let a rewrite read only a few segments' worth of
+    // data.
     let mut read = 0;
     let mut index_entries = first.kept_index_entries;
 
@@ -55,8 +57,8 @@ pub fn choose_run(
         // Decides whether an adjacent segment joins the run, and if so adds it to the totals.
         //
         // A segment that is not due can join in two cases. A tiny segment may always join. A small segment may join if
-        // it adds little to the cost, which means that the run already copies a fair amount of data and would still
-        // free three quarters of the total size of the run's files.
+        // it adds little to the cost. That is the case if the run already copies a fair amount of data, and the rewrite
+        // would still free three quarters of the run's total file size.
         let is_paid_for = kept > tiny_bytes / 4
             && next.file_bytes <= segment_bytes / 4
             && 4 * (kept + next.kept_bytes) <= total + next.file_bytes;

@@ -1,5 +1,5 @@
-//! Removes the files of segments that were removed from the log, or renames them for reuse. Each removal is durable
-//! before the next one begins, so that no crash leaves a hole in the series of segments.
+//! After segments have been taken out of the log, this module removes their files or renames the files for reuse. Each
+//! removal is durable before the next one begins, so that no crash leaves a hole in the series of segments.
 
 use std::collections::VecDeque;
 

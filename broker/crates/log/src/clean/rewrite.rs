@@ -37,7 +37,7 @@ use crate::store::segment::{ActiveSegment, IndexLocation, SealedSegment};
 use crate::store::segments::Segments;
 use crate::write::writer::Writer;
 
-/// Maximum number of bytes that a rewrite writes between two fsyncs. It is limited because an fsync for a producer has
+/// Maximum number of bytes that a rewrite writes between two fsyncs. The limit is needed because a producer's fsync has
 /// to wait for these bytes too.
 const UNFLUSHED_BYTES_MAX: u32 = 4 << 20;
 
@@ -47,7 +47,7 @@ pub struct Rewrite {
     stage: Stage,
     wait: Wait,
     source: Source,
-    /// Sequence number of the last segment whose footer the first pass has requested.
+    /// Sequence number of the segment whose footer the first pass requested most recently.
     mapped: Option<u64>,
     /// The buffer for the footer that the first pass has requested.
     footer_slot: Option<Slot>,
@@ -164,8 +164,9 @@ impl Rewrite {
         let last = &cx.segments.sealed()[indexes.end - 1];
         let sequences = first.sequence..=last.last_sequence();
         let lsns = first.first_lsn..last.end_lsn;
-        // Each segment counts how often it was rewritten, and the manifest stores the sum. The new count exceeds the
-        // sum of the old ones, so recovery can detect a stale file from before the rewrite.
+        // Each segment records how often it was rewritten, and the manifest stores the sum of these counts. The new
+        // segment's count exceeds the sum of the old segments' counts, so recovery can detect a stale file from before
+        // the rewrite.
         let old = cx.segments.sealed().range(indexes.clone());
         let rewrites = old.fold(1, |sum: u32, sealed| sum.saturating_add(sealed.rewrites));
         let run = Run { sequences, lsns, file, file_bytes: 0, nonce, rewrites };
@@ -343,8 +344,8 @@ impl Rewrite {
     fn finish_output(&mut self, cx: &mut RewriteContext<'_, '_>) -> SegmentIndex {
         let mut index = self.output.finish(cx.io.memory, self.run.lsns.end);
         // A single-replica lane stores its partitions' current offsets in the footer, so that it does not reuse offsets
-        // even if later checkpoints are lost. A replicated log does not, because it may be truncated back to this
-        // segment, which would make those offsets wrong.
+        // even if later checkpoints are lost. A replicated log does not store them, because a truncation back to this
+        // segment would make those offsets wrong.
         if !cx.common.config.replicated {
             index.states = cx.partitions.committed_states();
         }
@@ -392,7 +393,7 @@ impl Rewrite {
         self.wait == Wait::Read(read)
     }
 
-    /// Handles the result of a read. Returns the LSN of a corrupt entry that aborts the rewrite.
+    /// Handles the result of a read. If a corrupt entry aborts the rewrite, returns that entry's LSN.
     pub fn on_read(
         &mut self,
         cx: &mut RewriteContext<'_, '_>,

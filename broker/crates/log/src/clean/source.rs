@@ -1,8 +1,8 @@
 //! The input of a rewrite: which entries to read next, and which of them survive.
 //!
-//! A rewrite reads in two passes. The first searches the old segments for surviving entries, and the second reads only
-//! the ranges where some were found. `fate` decides whether a single entry is kept, dropped, or stripped of its
-//! superseded records.
+//! A rewrite reads in two passes. The first pass searches the old segments for surviving entries, and the second pass
+//! reads only the ranges where some were found. `fate` decides whether a single entry is kept, dropped, or stripped of
+//! its superseded records.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -37,12 +37,12 @@ pub struct Source {
     pass: Pass,
     /// The LSN after the last entry read.
     read_end: Lsn,
-    /// LSN of the lane checkpoint that makes the earlier dead entries safe to drop. All entries from this LSN on are
-    /// kept.
+    /// LSN of the lane checkpoint that allows the rewrite to drop dead entries before it. All entries from this LSN on
+    /// are kept.
     cleanable_end: Lsn,
     /// The compaction offsets at the start of the rewrite.
     committed: HousekeepingImage,
-    /// Entries from other replicas that replace unreadable ones.
+    /// Entries that were fetched from other replicas to replace unreadable entries.
     copies: BTreeMap<Lsn, Vec<u8>>,
     thinner: Thinner,
     /// Number of records that compaction removes in this rewrite. They are counted in the first pass, because the
@@ -54,8 +54,8 @@ pub struct Source {
 enum Pass {
     /// Searches for surviving entries. Each unread range is the rest of one segment.
     First {
-        /// Live map of the segment being read. `None` if the footer is not intact, since only the footer is known to
-        /// list every batch.
+        /// Live map of the segment being read. `None` if the footer is damaged, because only an intact footer is
+        /// guaranteed to list every batch.
         live_map: Option<LiveMap>,
         /// The ranges found so far that contain surviving entries.
         surviving: VecDeque<Range<Lsn>>,
@@ -194,14 +194,14 @@ impl Source {
             }
         }
 
-        // The first pass records where the surviving entries are, and skips the stretches that have no live batch
-        // according to the index.
+        // The first pass records where the surviving entries are, and skips the stretches for which the index shows no
+        // live batch.
         self.read_end = range.start;
         if let Pass::First { live_map, surviving } = &mut self.pass {
             surviving.extend(survivors);
             let next = live_map.as_ref().and_then(LiveMap::next_live_lsn);
-            // Skip ahead to the next live batch. Do not skip past `cleanable_end`, because all later entries must be
-            // kept, or past an undecided batch, because it must be read again.
+            // Skip ahead to the next live batch. Stop at `cleanable_end`, because all later entries must be kept. Also
+            // stop at an undecided batch, because it must be read again.
             if let Some(next) = next.map(|next| next.min(range.end))
                 && next <= self.cleanable_end
                 && costly.is_empty()

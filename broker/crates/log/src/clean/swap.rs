@@ -73,7 +73,8 @@ impl<'i> CleanContext<'_, 'i> {
             self.partitions.add_bytes(at, new.parts[part].bytes);
 
             // If a log start offset falls inside a batch, the rewrite had to keep the whole batch. Record the expired
-            // part in `stuck_bytes`, so that it does not count as reclaimable and trigger one rewrite after another.
+            // part in `stuck_bytes`, because otherwise that part would count as reclaimable and trigger one rewrite
+            // after another.
             let is_all_expired = new.count_expired(&mut self.partitions.list[at as usize]);
             if !is_all_expired {
                 new.stuck_bytes += new.parts[part].expired_bytes;

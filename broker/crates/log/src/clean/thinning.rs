@@ -17,8 +17,8 @@ use roaring::RoaringTreemap;
 
 /// Largest uncompressed batch that is re-encoded within a step.
 const STEP_BYTES_MAX: usize = 128 << 10;
-/// A helper thread task stops once it has processed this many uncompressed bytes, after finishing its current batch.
-/// This bounds the task's run time and the size of its result.
+/// A helper thread task stops at the end of the current batch once it has processed this many uncompressed bytes. This
+/// bounds the task's run time and the size of its result.
 const TASK_BYTES: usize = 2 << 20;
 
 #[derive(Debug, Default)]
@@ -49,8 +49,8 @@ impl Thinner {
         self.pending.is_some()
     }
 
-    /// Removes the superseded records from a batch. Returns `None` if the batch is too costly to process in this step,
-    /// and must be passed to [`Self::offload`].
+    /// Removes the superseded records from a batch. Returns `None` if the batch is too costly to process in this step.
+    /// Such a batch must be passed to [`Self::offload`].
     pub fn thin(
         &mut self,
         header: &EntryHeader,
@@ -67,7 +67,8 @@ impl Thinner {
         self.finished.remove(&header.lsn)
     }
 
-    /// Returns a task that removes the superseded records from at least the first of these batches.
+    /// Returns a task that removes the superseded records from these batches. The task may stop early, but always
+    /// processes the first batch.
     pub fn offload(&mut self, batches: Vec<CostlyBatch>) -> Task {
         let (task, pending) = Task::new(move |_| {
             let mut codec = Codec::default();

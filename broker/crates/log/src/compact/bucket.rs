@@ -11,7 +11,8 @@ use crate::state::partitions::Partition;
 /// The tombstones and aborted ranges that the cleaner must keep for tiered storage.
 ///
 /// Uploaded records stay in the bucket even after the cleaner has removed them locally. The bucket therefore also needs
-/// the tombstones and aborted ranges that apply to those records, so both are kept locally a little longer.
+/// the tombstones and aborted ranges that apply to those records, so the cleaner keeps those tombstones and ranges a
+/// little longer.
 #[derive(Debug)]
 pub struct BucketNeeds {
     /// The bucket's contents, as the next lane checkpoint will list them. `None` if the lane has never had a bucket.
@@ -31,7 +32,7 @@ impl BucketNeeds {
         range.first < end && end <= range.last
     }
 
-    /// Whether the tombstones of a partition below this offset must stay.
+    /// Whether the partition's tombstones below this offset must be kept.
     pub fn needs_tombstones(&self, partition: &Partition, end: Offset) -> bool {
         let Some(image) = &self.image else { return false };
         let listed = image.partition(partition.id);

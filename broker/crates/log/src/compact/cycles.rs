@@ -1,9 +1,10 @@
 //! The leader's side of compaction: decides when a partition starts its next compaction cycle. The result is a list of
 //! compaction offsets for the next lane checkpoint. This module changes no state.
 //!
-//! A cycle starts because enough records are new, because `segment.ms` has elapsed while many records are superseded
-//! (`plan_by_key`), or as a purge. In a purge, every segment with superseded records is rewritten, however little space
-//! that frees, and the leader waits until all replicas have finished. There are two reasons for a purge.
+//! A cycle starts in three cases: there are enough new records, `segment.ms` has elapsed and many records are
+//! superseded (`plan_by_key`), or a purge is needed. In a purge, every segment with superseded records is rewritten,
+//! however little space that frees, and the leader waits until all replicas have finished. There are two reasons for a
+//! purge.
 //!
 //! **Tombstones.** If a tombstone were removed before the value that it deletes, a replica that had been offline could
 //! bring that value back. So tombstones go through three states:
@@ -14,9 +15,10 @@
 //! The grace period lets a consumer that has read the value also read its tombstone. One more cycle then removes the
 //! tombstones.
 //!
-//! **Aborted transactions.** The lane remembers each aborted range until no replica has its records. The abort markers
-//! are kept until then, because clients rely on the marker to find the end of an aborted range. A lane that accumulates
-//! too many ranges purges early, even in partitions that are not compacted. Such a purge also uses the `Purging` state.
+//! **Aborted transactions.** The lane remembers each aborted range until all replicas have removed the range's records.
+//! The abort markers are kept until then, because clients rely on the marker to find the end of an aborted range. A
+//! lane that accumulates too many ranges purges early, even in partitions that are not compacted. Such a purge also
+//! uses the `Purging` state.
 
 use std::collections::BTreeSet;
 
@@ -113,8 +115,8 @@ impl CyclePlanner<'_> {
         let mut begins_cycle =
             progress.is_cycle_due(policy, partition, since_last_ms, stable_end, self.now);
 
-        // Purges start only at period boundaries, which are the same for partitions with the same grace period. One
-        // rewrite of a segment then serves all of them.
+        // Purges start only at period boundaries, which coincide for all partitions with the same grace period. One
+        // rewrite of a segment then serves all of those partitions.
         let period_ms = (policy.tombstone_ms / 4).clamp(1, i64::MAX as u64) as i64;
         let is_new_period =
             time_max.div_euclid(period_ms) > compaction_offset.time_max.div_euclid(period_ms);
@@ -195,7 +197,7 @@ impl CyclePlanner<'_> {
         self.plan_aborted(compaction_offset, partition);
     }
 
-    /// Starts a purge of the aborted records in a partition without keys, if the lane needs one.
+    /// For a partition without keys, starts a purge of the aborted records if the lane needs such a purge.
     fn plan_aborted(&self, compaction_offset: &mut CompactionOffset, partition: &Partition) {
         let end = self.stable_end(partition);
         if self.wants_purge(partition, end) {
@@ -262,8 +264,8 @@ fn end_purge(compaction_offset: &mut CompactionOffset) {
     compaction_offset.tombstones = Tombstones::None;
 }
 
-/// Stores new compaction offsets in a lane checkpoint. Where they mark a purge as complete, also drops the aborted
-/// ranges that the purge covered.
+/// Stores new compaction offsets in a lane checkpoint. If a new compaction offset marks a purge as complete, also drops
+/// the aborted ranges that the purge covered.
 pub fn move_compaction_offsets(
     image: &mut CheckpointImage,
     compaction_offsets: Vec<CompactionOffset>,
@@ -281,7 +283,7 @@ pub fn move_compaction_offsets(
         };
         match stage(&old) {
             // The purge is complete, so no replica has aborted records below `end`. An aborted range is still needed
-            // only if it extends to `end` or beyond, or if the bucket has its records but not yet its marker.
+            // only if it extends to `end` or beyond, or if its records have been uploaded but its marker has not.
             Some(Tombstones::Purging { end, .. }) if stage(&old) != stage(&image.housekeeping) => {
                 range.last.0 >= end || bucket.needs_range(range)
             }

@@ -11,7 +11,7 @@ use corelog_protocol::ids::Lsn;
 /// Memory overhead per key in the table, in addition to the key's bytes.
 const KEY_OVERHEAD_BYTES: usize = 80;
 
-/// The latest record of each key from `first` up to `end`.
+/// The latest record for each key in the key range from `first` up to `end`.
 #[derive(Debug, Default)]
 pub struct KeyTable {
     latest: BTreeMap<Box<[u8]>, Version>,

@@ -1,17 +1,18 @@
 //! Compaction finds the records in the middle of a partition that are no longer needed, and the cleaner (`clean`) then
 //! removes them. This module does not modify any file.
 //!
-//! A record is superseded if a later record has the same key, its transaction was aborted, or it is a finished job in a
-//! queue. For a partition with the records `a=1 b=1 a=2`, one compaction cycle works like this:
+//! A record is superseded if its transaction was aborted, if it is a finished job in a queue, or if a later record has
+//! the same key. For a partition with the records `a=1 b=1 a=2`, one compaction cycle works like this:
 //!
 //! 1. The leader advances the partition's compaction offset, a [`CompactionOffset`], past `a=2` in a lane checkpoint
 //!    (`cycles`).
-//! 2. Once that is committed, each replica reads its own log up to the compaction offset, and finds `a=1` (`scan`).
+//! 2. Once that checkpoint is committed, each replica reads its own log up to the compaction offset, and finds `a=1`
+//!    (`scan`).
 //! 3. The cleaner counts `a=1` as dead, and omits it when it rewrites that segment.
 //!
 //! A cycle's number is the LSN after its lane checkpoint. In a *strict* cycle, the cleaner must rewrite every segment
-//! with a superseded record, however little space that frees. A purge is a strict cycle for which the leader waits
-//! until all replicas have finished.
+//! with a superseded record, however little space that frees. A purge is a strict cycle in which the leader also waits
+//! for all replicas to finish.
 //!
 //! This file implements step 2. The [`Compactor`] runs one scan at a time, keeps the results in each partition's
 //! `progress`, and aggregates them for the cleaner.
@@ -69,8 +70,8 @@ impl Superseded {
 
 impl Compactor {
     pub fn set_policy(&mut self, partition: PartitionId, policy: Option<Thinning>) {
-        // Discard the scan results when the kind of policy changes. For example, a record that compaction by key found
-        // to be superseded may be an unfinished job under the queue policy.
+        // Discard the scan results when the kind of policy changes. For example, a record that is superseded under
+        // compaction by key may be an unfinished job under the queue policy.
         let kind = |policy: &Thinning| std::mem::discriminant(policy);
         if let Some(progress) = self.partitions.get(&partition)
             && policy.as_ref().map(kind) != Some(kind(&progress.policy()))
@@ -248,8 +249,7 @@ impl Compactor {
         }
     }
 
-    /// Starts tracking a partition without a compaction policy when its aborted records are being purged, and stops
-    /// when the purge ends.
+    /// If a partition has no compaction policy, tracks it only while its aborted records are being purged.
     fn follow_purges(&mut self, image: &HousekeepingImage) {
         for compaction in &image.compactions {
             let partition = PartitionId(compaction.partition);

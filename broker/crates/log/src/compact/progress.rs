@@ -1,8 +1,8 @@
 //! Tracks this replica's progress through one partition's compaction cycles, and decides whether another cycle would be
-//! worth its scan.
+//! worth the cost of a scan.
 //!
-//! A cycle is first scanned, which identifies its superseded records. It counts as purged once the cleaner has removed
-//! all of them from this replica's disk.
+//! A cycle begins with a scan, which identifies the superseded records. The cycle counts as purged once the cleaner has
+//! removed all of them from this replica's disk.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::{Lsn, PartitionId};
@@ -76,7 +76,7 @@ impl Progress {
         self.removed_jobs = self.removed_jobs.saturating_add(records);
     }
 
-    /// Whether a strict compaction cycle still has superseded records to be found or removed on this replica.
+    /// Whether this replica has yet to find or remove some of a strict compaction cycle's superseded records.
     pub fn is_strict(&self, compaction_offset: &CompactionOffset) -> bool {
         self.purged_cycle < compaction_offset.strict_cycle
     }
@@ -133,9 +133,8 @@ impl Progress {
         }
     }
 
-    /// Whether enough jobs have been removed to justify another cycle. They must make up at least half of the bytes
-    /// that the last scan covered and that are still on disk. Their size is estimated from that scan's average record
-    /// size.
+    /// Whether enough jobs have been removed to justify another cycle. The removed jobs must make up at least half of
+    /// the scanned bytes that are still on disk. Their size is estimated from the average record size in the last scan.
     pub fn are_removed_jobs_worth_a_cycle(&self, now: Monotonic) -> bool {
         let ScanResult { clean_bytes, record_count, record_bytes, .. } = self.scan_result;
         let removed_bytes =

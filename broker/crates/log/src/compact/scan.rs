@@ -40,7 +40,7 @@ use crate::step::{Pace, Priority, Read, ReadId, Thinning};
 const READ_BYTES: u32 = 64 << 10;
 /// The units of work charged for each record's lookup in the key table.
 const RECORD_WORK: u64 = 250;
-/// Amount of work after which a step stops opening batches and processing records.
+/// Once a step has done this much work, it neither opens more batches nor processes more records.
 const STEP_WORK: u64 = 4 * SLICE_WORK;
 /// Number of keys that one step drains from the table at the end of a pass.
 const KEYS_PER_STEP: usize = 2_048;
@@ -58,7 +58,7 @@ pub struct Scan {
     goal: Goal,
     keys: KeyTable,
     codec: Codec,
-    /// The batch just before `next`, while some of its records are still unprocessed.
+    /// The batch just before `next`, if some of its records are still unprocessed.
     unfinished: Option<OpenBatch>,
 }
 
@@ -76,7 +76,7 @@ struct OpenBatch {
 enum Goal {
     /// Finds the records that are superseded by a later record with the same key.
     SupersededKeys,
-    /// Reads the state partition up to `end`, which is its high watermark at the first read.
+    /// Reads the state partition up to `end`, which is set to that partition's high watermark at the first read.
     ListOfJobs { removed: OffsetSet, end: Option<Offset> },
     /// Follows `ListOfJobs`: finds the records with the listed offsets.
     RemovedJobs(OffsetSet),
@@ -229,7 +229,7 @@ impl Scan {
             && self.next < bounds.log_start
         {
             // The records that the scan has not read yet were replaced by a snapshot of the queue state. That snapshot
-            // ends after `end`, so clear `end`, which makes the scan read up to the current high watermark.
+            // extends beyond `end`. Clear `end`, so that the scan reads up to the current high watermark.
             *end = None;
         }
         self.next = self.next.max(cx.partitions.list[at as usize].disk_start());
@@ -347,8 +347,9 @@ impl Scan {
             self.scan_result.clean_bytes += header.entry_bytes() as u64;
         }
 
-        // The lane knows every aborted range below a committed compaction offset. This holds even on a follower that
-        // receives gaps instead of cleaned entries, because the checkpoint with the compaction offset lists the ranges.
+        // The lane knows all aborted ranges that lie below a committed compaction offset. This holds even on a follower
+        // that receives gaps instead of cleaned entries, because the checkpoint that carries the compaction offset also
+        // lists the ranges.
         let is_aborted = cx
             .tail
             .transactions
@@ -430,8 +431,8 @@ impl Scan {
         }
     }
 
-    /// Decides whether to remove a transaction marker. In a topic with keys, a marker is removed at the same time as a
-    /// tombstone at its offset would be. In a queue, it is removed once its offset is listed as removed. `is_listed`
+    /// Decides whether to remove a transaction marker. In a topic with keys, a marker is removed on the same schedule
+    /// as a tombstone at that offset. In a queue, a marker is removed once its offset is listed as removed. `is_listed`
     /// means that the marker's aborted range is still in the lane's state.
     fn on_marker(&mut self, header: &EntryHeader, segment: Lsn, is_listed: bool) {
         let is_due = match &self.goal {
@@ -461,7 +462,7 @@ impl Scan {
         }
 
         for version in std::iter::from_fn(|| self.keys.pop()).take(KEYS_PER_STEP) {
-            // A tombstone is removed after its grace period, and never while this disk still has an older value for the
+            // A tombstone is removed after its grace period, but only if this disk no longer has an older value for the
             // tombstone's key.
             if version.is_tombstone
                 && version.offset < self.compaction_offset.tombstone_end

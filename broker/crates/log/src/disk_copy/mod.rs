@@ -29,7 +29,7 @@ use crate::store::manifest::{manifest_block, store};
 
 /// Bytes per read and write.
 const PIECE_BYTES: u64 = 512 << 10;
-/// Once at most this many bytes are left to copy, the log can be stopped so that the copy can finish.
+/// When no more than this many bytes are left to copy, the log can be stopped so that the copy can finish.
 const NEARLY_DONE_BYTES: u64 = 4 << 20;
 
 /// The progress of copying a log.
@@ -94,8 +94,8 @@ pub struct DiskCopy {
     job: LogJob<Result<Outcome, DiskError>>,
     open: Option<OpenTarget>,
     targets: BTreeMap<u64, Target>,
-    /// Bytes that the rate limit still allows. `allow` increases the value. It goes negative if a piece is larger than
-    /// what was left.
+    /// Bytes that the rate limit still allows. `allow` increases the value. The value goes negative if a piece is
+    /// larger than the remaining allowance.
     allowance: i64,
     copied_bytes: u64,
     left_bytes: u64,
@@ -200,8 +200,8 @@ impl DiskCopy {
                     self.list_segments(common, io, &original.final_manifest(&common.config));
                 }
             }
-            // The last job wrote a manifest, so the copy is complete. For `Abandoning`, which copies no entries, that
-            // was the placeholder manifest.
+            // The last job wrote a manifest, so the copy is complete. In the `Abandoning` stage, no entries are copied,
+            // and the last job wrote the placeholder manifest.
             Stage::Abandoning | Stage::ListingSegments => self.end(CopyState::Complete),
             Stage::Ending(_) => {
                 if let Some(OpenTarget { file, .. }) = self.open.take() {
@@ -274,7 +274,7 @@ impl DiskCopy {
         });
     }
 
-    /// Starts the next job in copying `sources`, unless they are fully copied so far.
+    /// Starts the next job that copies part of `sources`, unless the copy has caught up.
     fn copy_segments(&mut self, common: &mut Common, io: &mut Io<'_>, sources: &[Source]) {
         // A rewritten segment keeps its sequence number, so only the nonce shows whether a copy still matches its
         // source.

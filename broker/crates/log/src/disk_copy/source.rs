@@ -24,7 +24,7 @@ pub struct Original<'a> {
     pub replica: &'a ReplicaState,
 }
 
-/// The part of a log segment that will no longer change.
+/// The part of a log segment whose bytes will no longer change.
 #[derive(Clone, Debug)]
 pub struct Source {
     pub sequence: u64,

@@ -1,5 +1,5 @@
-//! The body of a log checkpoint: the state of the log's partitions, their producers and its epochs. A checkpoint is the
-//! first entry of each segment, so this state survives when older segments are dropped.
+//! The body of a log checkpoint: the log's epochs, and the state of its partitions and their producers. A checkpoint is
+//! the first entry of each segment, so this state survives when older segments are dropped.
 //!
 //! `crc u32 | version u32 | rkyv image`. The CRC is verified first, and then bytecheck validates the rkyv image.
 //! Version 6 adds a u32 length and the lane's transactions before the image. Version 7 adds another length and the
@@ -85,11 +85,12 @@ impl CheckpointImage {
         for compaction_offset in &mut self.housekeeping.compactions {
             shift(&mut compaction_offset.time_max);
             if let Tombstones::InGrace { since, .. } = &mut compaction_offset.tombstones {
-                // `since` is when the grace period of these tombstones began. It follows only forward jumps, and is
-                // capped at the new time.
+                // `since` is when the grace period of these tombstones began. Only forward jumps shift `since`, and the
+                // result is capped at the new time.
                 //
-                // A backward jump may merely undo an earlier forward jump that was taken for downtime, and that
-                // therefore did not shift `since`. Moving `since` back would then end the grace period early.
+                // An earlier forward jump may have been mistaken for downtime, in which case it did not shift `since`.
+                // If a backward jump merely undoes that forward jump, moving `since` back would end the grace period
+                // early.
                 *since = since.saturating_add(jump_ms.max(0)).min(new_time);
             }
         }

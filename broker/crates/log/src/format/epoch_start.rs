@@ -18,8 +18,7 @@ pub fn encode(producers_max: u32, before: Epoch) -> [u8; BODY_BYTES] {
 
 /// The producer table's size limit from this entry on, or 0 if the body does not specify one.
 pub fn producers_max(body: &[u8]) -> u32 {
-    // If the entry was marked as lost, its body has the usual length but holds the lost marker where the limit would
-    // be.
+    // If the entry was marked as lost, its body has the usual length but holds the lost marker in place of the limit.
     let is_intact = body.len() == BODY_BYTES && body[4..8] != LOST_MARK[..];
     if is_intact { u32_at(body, 4) } else { 0 }
 }

@@ -1,6 +1,6 @@
 //! The footer of a sealed segment: its index serialized with `rkyv`, and a trailer in the last 64 bytes of the file.
-//! The footer is written only after all of the segment's write groups are durable, so its presence proves that they
-//! reached the disk.
+//! The footer is written only after all of the segment's write groups are durable, so an existing footer proves that
+//! the write groups reached the disk.
 //!
 //! `image | pages | zeros | trailer`, in whole blocks up to the end of the file. The image is read only after the
 //! trailer's CRC, the nonce and the image's CRC have been verified. It is then validated by bytecheck, rkyv's
@@ -41,7 +41,7 @@ pub struct IndexPartition {
     pub timestamp_max: i64,
 }
 
-/// An index entry, covering batches of one partition that are close together in the file.
+/// An index entry. It covers batches that belong to one partition and are close together in the file.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexEntry {
     pub offset: u64,
@@ -225,7 +225,7 @@ pub fn encode(index: &SegmentIndex) -> AlignedVec {
     rkyv::to_bytes::<rancor::Error>(index).expect("an index in memory serialises")
 }
 
-/// Decodes the serialized index, without the index entries in the pages. Returns `None` if it does not match the
+/// Decodes the serialized index, without the index entries in the pages. Returns `None` if the index does not match the
 /// trailer or has out-of-range values.
 pub fn decode(trailer: &Trailer, image: &[u8], file_bytes: u64) -> Option<SegmentIndex> {
     if image.len() as u64 != trailer.image_bytes || crc32c(image) != trailer.image_crc {

@@ -1,5 +1,5 @@
-//! Corrects a single flipped bit in a header. Single-bit errors are common, and a lost header is costly, because it
-//! holds the entry's offsets and the distance to the next entry.
+//! Corrects a single flipped bit in a header. Single-bit errors are common, and a lost header is costly, because the
+//! header holds the entry's offsets and the distance to the next entry.
 //!
 //! A client can embed a valid entry header in a record, so these functions must be called only at positions where a
 //! header is known to have been written (I34).
@@ -32,8 +32,8 @@ pub fn decode_or_correct(bytes: &[u8], lane: LaneId, lsn: Lsn) -> Option<EntryHe
 }
 
 /// Whether these bytes match the fields that all entry headers of this lane share, with at most one wrong bit. Those
-/// fields are the magic number, version, lane, three zero bytes and batch format. Bytes that fail this test are never
-/// accepted as a header of this lane, even with a correction.
+/// fields are the magic number, version, lane, three zero bytes and batch format. No correction can turn bytes that
+/// fail this test into a header of this lane.
 pub fn resembles_entry_header(bytes: &[u8], lane: LaneId) -> bool {
     let Some(bytes) = bytes.first_chunk::<ENTRY_HEADER_BYTES>() else { return false };
     let wrong = wrong_bits(&bytes[..2], &ENTRY_MAGIC.to_le_bytes())
@@ -65,8 +65,8 @@ pub fn is_damaged_write_group_header(bytes: &[u8], nonce: u64, position: u64) ->
     let stored = bytes.get(8..16).unwrap_or_default();
     let intact_bytes =
         stored.iter().zip(nonce.to_le_bytes()).filter(|(found, own)| **found == *own);
-    // A client could fill its records with guesses at the nonce. With six matching bytes required, each such block has
-    // a one in 10^13 chance of passing.
+    // A client could fill its records with guesses at the nonce. Six bytes must match, so a block with such a guess has
+    // only a one in 10^13 chance of passing.
     intact_bytes.count() >= 6
         && (field(0, &MAGIC.to_le_bytes()) || field(24, &position.to_le_bytes()))
 }
@@ -74,8 +74,8 @@ pub fn is_damaged_write_group_header(bytes: &[u8], nonce: u64, position: u64) ->
 /// Whether a write group of this segment starts at these bytes, even though its header is beyond repair. The intact
 /// part of the nonce proves that the broker wrote this header, so the group's first entry must follow it.
 ///
-/// Finding a well-formed entry there would not be proof, because a reused file is full of old record values, which may
-/// imitate an entry.
+/// A well-formed entry after the header would not be proof by itself, because a reused file is full of old record
+/// values, which may imitate an entry.
 pub fn begins_damaged_write_group(bytes: &[u8], nonce: u64, position: u64) -> bool {
     // An intact header that names another position belongs to a misdirected write.
     is_damaged_write_group_header(bytes, nonce, position)

@@ -1,7 +1,7 @@
-//! The part of a checkpoint that only a lane checkpoint changes: the leader's decisions about time, compaction and
-//! tiered storage.
+//! The part of a checkpoint that holds the leader's decisions about time, compaction and tiered storage. Only a lane
+//! checkpoint changes this part.
 //!
-//! Each replica cleans its own files, and these decisions ensure that they all remove the same records.
+//! Each replica cleans its own files, and these decisions ensure that all replicas remove the same records.
 
 use std::sync::Arc;
 
@@ -59,7 +59,7 @@ pub struct CompactionOffset {
 pub enum Tombstones {
     #[default]
     None,
-    /// The replicas are removing the values that the tombstones delete, starting with the given compaction cycle.
+    /// In the given compaction cycle and later ones, the replicas are removing the values that the tombstones delete.
     Purging { end: u64, cycle: u64 },
     /// The deleted values have been gone from all replicas since the time `since`. The tombstones stay for a grace
     /// period, so that a consumer that read a value earlier can still read its tombstone.

@@ -1,11 +1,12 @@
 //! A log's manifest records which segment files the log has and how far it is durable. It is stored outside the lane's
-//! folder, so it can distinguish a log that has lost files from one that never had them.
+//! folder, so that recovery can distinguish a log that has lost files from a log that never had them.
 //!
 //! The manifest may lag behind the log, but never claims more than the log has. All fields are in the first sector of
 //! one block, so a torn write leaves either the old manifest or the new one.
 //!
-//! It also duplicates two epochs from the replica's vote, which is a separate file. The promised epoch fences off older
-//! leaders, like Raft's current term. The accepted epoch is that of the latest leader that the log has followed.
+//! The manifest also duplicates two epochs from the replica's vote, which is a separate file. The promised epoch fences
+//! off older leaders, like Raft's current term. The accepted epoch is that of the latest leader that the log has
+//! followed.
 
 use std::ops::RangeInclusive;
 
@@ -25,15 +26,15 @@ const RANGES_MAX: usize = (SCRUB_POSITION_AT - RANGES_START) / RANGE_BYTES;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Manifest {
-    /// Every entry below this LSN was durable when the manifest was written. A segment newer than all the listed ones
-    /// may have truncated some of those entries since then.
+    /// Every entry below this LSN was durable when the manifest was written. Some of those entries may have been
+    /// truncated since then, by a segment that is newer than all the listed ones.
     pub durable_end: Lsn,
     /// The replica's vote has promised at least this epoch. The value is 0 in a single-replica lane.
     pub promised: Epoch,
     /// An epoch that the log has reached. In a replicated lane, this is the accepted epoch.
     pub accepted: Epoch,
-    /// If a single-replica lane has lost entries and continued anyway, the lost entries are below this LSN. The value
-    /// is 0 if that has never happened, and is always 0 in a replicated lane.
+    /// If a single-replica lane has continued after losing entries, the lost entries are below this LSN. The value is 0
+    /// if that has never happened, and is always 0 in a replicated lane.
     pub lost_end: Lsn,
     /// LSN of the first entry in the listed segments.
     pub first_lsn: Lsn,
@@ -56,8 +57,9 @@ impl Manifest {
 
     /// Stores the segments' sequence numbers, which must be ascending, as ranges.
     ///
-    /// Each startup skips a number and so begins a new range. If there are too many ranges, those just after the oldest
-    /// one are omitted. The loss of an omitted segment is still detected, because its LSNs are then missing.
+    /// Each startup skips a number and so begins a new range. If there are too many ranges, the oldest range is kept
+    /// and the next oldest ones are omitted. The loss of an omitted segment is still detected, because its LSNs are
+    /// then missing.
     pub fn set_segments(&mut self, sequences: impl Iterator<Item = RangeInclusive<u64>>) {
         self.segments.clear();
         for range in sequences {

@@ -10,8 +10,8 @@
 //! so decoders also check that values are in the range that a broker would write.
 //!
 //! Some structures are serialized with the `rkyv` crate and validated by its bytecheck. The others list their fields in
-//! `fields!` or `variants!` of `corelog_base::codec`. There `field(read, write)` names special functions for a field,
-//! and `if` adds a check for the decoder.
+//! `fields!` or `variants!` of `corelog_base::codec`. In those macros, `field(read, write)` names a field's custom read
+//! and write functions, and `if` adds a check for the decoder.
 
 pub mod checkpoint;
 pub mod epoch_start;

@@ -38,8 +38,8 @@ pub fn preparation(directory: DirectoryId, lane: LaneId, sequence: u64) -> DiskP
     DiskPath { directory, relative: format!("lanes/{lane}/{sequence:020}.new").into() }
 }
 
-/// The new name for a file that was named like a segment but has no header of this log. The log never touches the
-/// renamed file again.
+/// The new name for a file that is named like a segment but does not have a segment header of this log. The log never
+/// touches the renamed file again.
 pub fn unusable(directory: DirectoryId, lane: LaneId, sequence: u64) -> DiskPath {
     DiskPath { directory, relative: format!("lanes/{lane}/{sequence:020}.unusable").into() }
 }

@@ -18,7 +18,8 @@ use corelog_protocol::ids::{PartitionId, ProducerId};
 
 const FORMAT: u8 = 1;
 
-/// Upper bound in bytes on the encoded section without its names and indexes, plus an empty transactions section.
+/// Upper bound in bytes on the combined size of the encoded section and an empty transactions section. The names and
+/// indexes are not included.
 pub const OWNERS_FIXED_BYTES: usize = 96;
 /// Bytes for the owner of one item.
 pub const OWNER_INDEX_BYTES: usize = size_of::<u16>();
@@ -31,8 +32,8 @@ pub struct OwnerList {
     indexes: Vec<u16>,
 }
 
-/// Names the account that sent a producer's next batch in a partition. A stored batch has no field for its sender, so
-/// the leader announces the sender in a separate entry before the batch.
+/// Names the account that sent the next batch of one producer in one partition. A stored batch has no field for its
+/// sender, so the leader announces the sender in a separate entry before the batch.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PairOwner {
     pub partition: PartitionId,
@@ -47,7 +48,8 @@ pub struct ProducerOwners {
     /// The latest owner announcement, if this checkpoint was written after the announcement but before its batch.
     pub announced: Option<PairOwner>,
     /// The users whose producer entries were evicted from a full table. A retry from any other user cannot belong to an
-    /// evicted entry, so it is safe to append. If the list is empty, the evicted entries may have belonged to anyone.
+    /// evicted entry, so that retry can safely be appended. If the list is empty, the evicted entries may have belonged
+    /// to anyone.
     pub evicted: Vec<Account>,
 }
 

@@ -1,6 +1,6 @@
 //! The pages of a footer. Each partition's index entries form one page with its own checksum, so a reader loads only
-//! the pages for its partitions. The last page is the lane page, a sample of index entries from any partition that
-//! serves lookups by LSN.
+//! the pages for its partitions. The last page is the lane page, which serves lookups by LSN. It holds a sample of the
+//! index entries, regardless of their partition.
 //!
 //! ```text
 //! page = index entry … index entry | number of the page u32 | CRC32C u32

@@ -1,5 +1,5 @@
-//! The producer table in a checkpoint, and the compact representation of a producer's batches that is also used in
-//! memory.
+//! The producer table in a checkpoint, and a compact representation of a producer's batches. That representation is
+//! also used in memory.
 //!
 //! A producer entry holds the last five batches of one producer id in one partition. The leader uses them to recognize
 //! a retry and respond with the original offset. The table is large and is written into every segment, so most numbers
@@ -31,8 +31,8 @@ const OLDER_BYTES_MAX: usize = 6 * 5 + 4;
 const _: () = assert!(PAIR_BYTES_MAX + (REMEMBERED - 1) * OLDER_BYTES_MAX <= PRODUCER_IMAGE_BYTES);
 const _: () = assert!(with_overdraft(PRODUCERS_MAX) * PAIR_BYTES_MAX <= PRODUCERS_IMAGE_BYTES_MAX);
 
-/// The maximum number of producer entries in a table with this limit. The table may exceed its limit to protect open
-/// transactions and other accounts' retries.
+/// The maximum number of producer entries in a table with this limit. The table may exceed its limit in order to
+/// protect other accounts' retries, as well as open transactions.
 pub const fn with_overdraft(count_max: usize) -> usize {
     count_max + count_max / 8
 }
@@ -237,8 +237,8 @@ fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*array)
 }
 
-/// Records which producer ids were evicted from a full table over a period of about a day. The ids are stored as ranges
-/// that include every evicted id.
+/// Records which producer ids were evicted from a full table over a period of about a day. The ids are stored as
+/// ranges, which together cover every evicted id.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
 pub struct ForgottenImage {
     /// Append times of the oldest and the newest batch of the evicted producers.
@@ -254,7 +254,7 @@ pub struct ProducersImage {
     /// The table's size limit. 0 means unknown, as in the checkpoint of a rewritten segment.
     pub count_max: u32,
     /// If batches were lost to corruption, their producers are unknown. This is an upper bound on the append time of
-    /// those batches, or `None` if there are none.
+    /// those batches, or `None` if no batches were lost.
     pub lost_time: Option<i64>,
     /// Sets of evicted ids: at most two, oldest first.
     pub forgotten: Vec<ForgottenImage>,
@@ -278,9 +278,9 @@ impl ProducersImage {
         packed + 2 * (32 + 16 * FORGOTTEN_RANGES_MAX)
     }
 
-    /// Builds a snapshot of these producer entries, given longest idle first. If they take more than
-    /// [`PRODUCERS_IMAGE_BYTES_MAX`], the longest idle ones keep only their latest batch. A retry of an omitted batch
-    /// is still recognized as a duplicate, but its original offset cannot be reported.
+    /// Builds a snapshot of these producer entries, which must be ordered with the longest idle first. If they need
+    /// more than [`PRODUCERS_IMAGE_BYTES_MAX`], the entries that have been idle longest keep only their latest batch. A
+    /// retry of an omitted batch is still recognized as a duplicate, but its original offset cannot be reported.
     pub fn of<'a>(pairs: impl Iterator<Item = &'a Pair> + Clone) -> Self {
         let mut packed = pack(pairs.clone(), 0);
         if let Some(excess @ 1..) = packed.len().checked_sub(PRODUCERS_IMAGE_BYTES_MAX) {
@@ -323,7 +323,8 @@ impl ProducersImage {
     }
 }
 
-/// Packs producer entries, omitting the older batches of the first ones until `excess` bytes are saved.
+/// Packs producer entries. Starting with the first entry, omits each entry's older batches until `excess` bytes have
+/// been saved.
 fn pack<'a>(pairs: impl Iterator<Item = &'a Pair>, mut excess: usize) -> Vec<u8> {
     let mut out = Vec::new();
     let mut base = KnownBatch::default();

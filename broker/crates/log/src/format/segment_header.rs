@@ -27,14 +27,15 @@ pub struct SegmentHeader {
     pub nonce: u64,
     /// In older segments, entries from this LSN on are truncated.
     pub supersedes: Option<Lsn>,
-    /// Whether all older segments are invalid because the log starts with this one, from a snapshot at `supersedes`.
+    /// Whether the log restarts with this segment, from a snapshot at `supersedes`. If so, all older segments are
+    /// invalid.
     pub is_from_snapshot: bool,
     /// Every entry below this LSN was durable on this broker when the header was written.
     pub durable_end: Lsn,
     /// The log's epoch when the header was written. In a replicated lane, this is the accepted epoch.
     pub epoch: Epoch,
-    /// Set if this replica may have acknowledged entries that it can no longer read, and that have not been replaced
-    /// yet. The value is an upper bound on the position of those entries.
+    /// Set if this replica can no longer read entries that it may have acknowledged, and those entries have not been
+    /// replaced yet. The value is an upper bound on the position of those entries.
     pub unreplaced: Option<Position>,
     pub file_bytes: u64,
     /// Set if the cleaner wrote this segment. The segment then replaces all segments from its own sequence number up to

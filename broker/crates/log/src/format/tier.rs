@@ -1,8 +1,8 @@
-//! The part of a checkpoint that describes the lane's data in tiered storage. Only a lane checkpoint changes it, so an
-//! upload takes effect when that entry is committed.
+//! The part of a checkpoint that describes the lane's data in tiered storage. Only a lane checkpoint changes this part,
+//! so an upload takes effect when the lane checkpoint is committed.
 //!
-//! The remote log holds the partitions whose records only expire, and which may therefore be evicted from local disk.
-//! The backup holds the others, such as compacted partitions.
+//! The remote log holds the partitions whose records are removed only by expiry. Such records may be evicted from local
+//! disk. The backup holds the other partitions, such as compacted partitions.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -56,8 +56,8 @@ pub struct TierImage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Backup {
     /// The generation of the bucket claim under which the backup was started. A backup from another generation may have
-    /// missed tombstones, so no restore point uses it until it has been renewed. A repair lowers this value to force
-    /// such a renewal.
+    /// missed tombstones, so no restore point uses such a backup until the backup has been renewed. A repair lowers
+    /// this value to force such a renewal.
     pub generation: u64,
     /// Number of the last erasure completed in both the backup and the remote log, or 0 if there is none.
     pub erased: u64,
@@ -92,8 +92,8 @@ pub struct TierPartition {
     /// Whether the running renewal has put one of this partition's batches into the new backup. If so, the partition's
     /// later batches must go to the backup too, because the remote log must have no holes.
     pub is_in_renewal: bool,
-    /// Upper bound on the times of the live batches below the local start offset, so that a lookup of a later time can
-    /// skip the bucket. `None` if unknown, such as after a restore or before cluster version 4.
+    /// Upper bound on the times of the live batches below the local start offset, which lets a lookup for a later time
+    /// skip the bucket. `None` if the bound is unknown, for example after a restore or before cluster version 4.
     pub evicted_times: Option<Times>,
 }
 
@@ -118,7 +118,7 @@ fields!(TierImage {
 type ByPartition = BTreeMap<PartitionId, TierPartition>;
 
 /// Together with `write_later`, leaves a field out of the main encoding. The fields added in cluster version 4 are
-/// stored after the main encoding, so that it stays byte-compatible with release 0.4.0.
+/// stored after the main encoding, so that the main encoding stays byte-compatible with release 0.4.0.
 fn read_later<T: Default>(_: &mut Reader<'_>) -> Result<T, DecodeError> {
     Ok(T::default())
 }

@@ -1,7 +1,7 @@
 //! The body of a transaction entry, and the parts of a checkpoint that describe transactions.
 //!
-//! Consider a transaction that writes to partition P and commits a consumer's offset. A lane that hosts both gets these
-//! entries:
+//! Consider a transaction that writes to partition P and commits a consumer's offset. If one lane stores both P and the
+//! offset, it gets these entries:
 //!
 //! ```text
 //! Join ─ batch in P ─ Enlist ─ the offset, pending ─ End ─ marker in P ─ the offset, final ─ Done
@@ -75,8 +75,8 @@ pub struct LaneTransaction {
     pub deadline: Wall,
     /// The transaction's outcome, or `None` until its `End` entry.
     pub outcome: Option<TransactionOutcome>,
-    /// The partitions in which the transaction has records but no marker yet, in ascending order. Each comes with the
-    /// offset range from the transaction's first record to its last.
+    /// The partitions in which the transaction has records but no marker yet, in ascending order. Each partition is
+    /// paired with the offset range from the transaction's first record to its last.
     pub spans: Vec<(PartitionId, Range<Offset>)>,
     /// The enlisted state partitions of groups and queues.
     pub states: Vec<PartitionId>,

@@ -25,8 +25,8 @@ pub struct WriteGroupHeader {
     pub first_lsn: Lsn,
     /// Every entry below this LSN was durable on this broker when the write group was written.
     pub durable_end: Lsn,
-    /// CRC32C over the entries' header CRCs, in order. It detects a partial write that left stale entries in place of
-    /// this group's entries.
+    /// CRC32C over the entries' header CRCs, in order. This checksum reveals a partial write, after which the file
+    /// holds stale entries in place of this group's entries.
     pub entries_digest: u32,
 }
 

@@ -96,7 +96,7 @@ impl CheckpointHandler<'_> {
         let body = checkpoint::encode(&image);
 
         // Make space before switching to the new time. Making space may roll the segment, which writes a local
-        // checkpoint, and that checkpoint must still have the old time.
+        // checkpoint, and that checkpoint must still record the old time.
         let bytes = entry_bytes(body.len());
         if body.len() > BODY_BYTES_HARD || !self.make_room(io, bytes) {
             return None;

@@ -28,7 +28,7 @@ const CHECKPOINT_TICKS: u64 = 3;
 pub struct CheckpointSchedule {
     /// Earliest time of the next lane checkpoint that is not urgent.
     allowed_at: Monotonic,
-    /// Bytes of the disk reserve that group and queue batches have used since the last lane checkpoint.
+    /// How many bytes of the disk reserve have been used for group and queue batches since the last lane checkpoint.
     uncovered_state_bytes: u64,
     /// Size of the last lane checkpoint, if the log had no space for it.
     refused_bytes: Option<usize>,
@@ -40,7 +40,7 @@ pub struct CheckpointSchedule {
 impl CheckpointSchedule {
     /// Starts the pause that follows a lane checkpoint of this size.
     pub fn pause(&mut self, config: &LogConfig, now: Monotonic, bytes: usize) {
-        // Wait one tick per 64 KiB, so that large checkpoints are written less often, but at most 60 ticks.
+        // Wait one tick per 64 KiB, so that large checkpoints are written less often. The wait is capped at 60 ticks.
         let ticks = (bytes as u64 >> 16).clamp(CHECKPOINT_TICKS, 60);
         self.allowed_at = now + config.ticks(ticks);
     }
@@ -67,7 +67,7 @@ impl CheckpointSchedule {
     }
 
     /// Called when all entries below `end` are committed. Returns whether the cleaner was waiting for one of those
-    /// entries.
+    /// entries to be committed.
     pub fn on_committed(&mut self, end: Lsn) -> bool {
         self.awaited.take_if(|lsn| *lsn < end).is_some()
     }

@@ -1,8 +1,8 @@
 //! Collects the decisions for the leader's next lane checkpoint. A proposal changes no state, so it is simply dropped
 //! if it is not needed or does not fit.
 //!
-//! The decisions are the compaction offsets, up to which replicas may compact each partition, and the tiering state,
-//! which records what is uploaded. A segment is uncovered if it extends beyond the latest lane checkpoint.
+//! There are two kinds of decision. The compaction offsets say how far replicas may compact each partition, and the
+//! tiering state records what is uploaded. A segment is uncovered if it extends beyond the latest lane checkpoint.
 
 use corelog_base::io::time::Monotonic;
 
@@ -37,8 +37,8 @@ impl Proposal {
             next_tier_image(uploader, common, log, time, now);
         let bucket = BucketNeeds {
             image,
-            // If the config has no bucket access, assume that uploads may resume: a lane with tiering state is then
-            // merely running on outdated metadata. Access without a generation is read-only.
+            // If a lane has tiering state but its config has no bucket access, the lane is merely running on outdated
+            // metadata. So assume that uploads may resume. Access without a generation is read-only.
             may_write: config.bucket.as_ref().is_none_or(|access| access.generation.is_some()),
             is_uploading: uploader.is_uploading(),
         };
@@ -71,11 +71,11 @@ impl Proposal {
         }
 
         // Keep appending checkpoints during an erasure. Each replica must rewrite all segments that may contain deleted
-        // data, and can rewrite a segment only after a later lane checkpoint. The replicas seal their last such segment
-        // at different times, so one checkpoint is not enough.
+        // data, but a segment can be rewritten only once a lane checkpoint follows it in the log. The replicas seal
+        // their last such segment at different times, so one checkpoint is not enough.
         //
-        // Stop once the erasure is only waiting for old restore points to expire (`has_erased`). That takes days, and
-        // the checkpoints for new restore points are enough during that time.
+        // Stop once the erasure is only waiting for old restore points to expire (`has_erased`). That wait takes days.
+        // In the meantime, the checkpoints that are appended for new restore points are enough.
         let is_erasing =
             log.cleaner.erasure_number().is_some_and(|number| !uploader.has_erased(log, number));
         // An idle lane needs an occasional entry, because after a restart a very old last entry would be mistaken for a

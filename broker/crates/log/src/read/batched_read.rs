@@ -27,8 +27,8 @@ use crate::format::pages::IndexEntries;
 use crate::step::{LoadId, Purpose, Read, ReadId, Requester};
 use crate::store::segment::SealedSegment;
 
-/// Maximum number of disk requests in flight across a log's batched reads, although each read may always have one. The
-/// driver runs only 64 requests at a time, and writes must not have to queue behind reads.
+/// Maximum number of disk requests in flight across a log's batched reads. Regardless of this limit, each read may have
+/// one request in flight. The driver runs only 64 requests at a time, and writes must not have to queue behind reads.
 const REQUESTS_MAX: usize = 16;
 /// Bytes that a batched read may always have in flight, even if the reader asked for less.
 const WINDOW_BYTES_MIN: u64 = 128 << 10;
@@ -45,7 +45,8 @@ pub struct BatchedRead {
     /// Bytes of the index pages that this read has to load from disk.
     page_bytes: u64,
     stage: Stage,
-    /// The blocks that this stage has yet to request, and the requests it has issued. Both are in file order.
+    /// The blocks that this stage has yet to request. The next field holds the requests that it has issued. Both lists
+    /// are in file order.
     unsubmitted: VecDeque<Range<u64>>,
     requests: VecDeque<Request>,
     /// Number of the first request in `requests`.
@@ -54,7 +55,7 @@ pub struct BatchedRead {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Receiver {
-    /// The reader of one partition gets a [`ReadOutcome::Partition`].
+    /// The batches go to the reader of one partition, as a [`ReadOutcome::Partition`].
     Reader,
     /// The batches go to the read-ahead cache.
     Load(LoadId),
@@ -137,7 +138,7 @@ impl BatchedRead {
         self.segment.sequence
     }
 
-    /// The most memory that the batched read can hold, unless a single batch is larger.
+    /// The most memory that the batched read can hold. Only a single batch that is larger than this can exceed it.
     pub fn reserved_bytes(&self) -> usize {
         (u64::from(self.limits.bytes_max) + self.window_bytes() + self.page_bytes) as usize
     }
@@ -212,8 +213,8 @@ impl BatchedRead {
         self.page_bytes = self.unsubmitted.iter().map(|blocks| blocks.end - blocks.start).sum();
     }
 
-    /// Finishes the page loading stage. A requested range whose page is damaged has no index entries, and so gets no
-    /// batches.
+    /// Finishes the page loading stage. If a requested range's page is damaged, the range has no index entries, so no
+    /// batches are read for it.
     fn plan(&mut self, cx: &mut ReadContext<'_, '_>) {
         let Stage::Loading { pages, .. } = &self.stage else { return };
         let ReadableSegment { sequence, nonce, end_position, .. } = self.segment;

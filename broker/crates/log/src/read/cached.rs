@@ -14,8 +14,8 @@ use crate::state::partitions::Partition;
 use crate::step::LaneRead;
 use crate::write::cache::{CachedWriteGroup, TailCache};
 
-/// Adds a partition's cached batches in the range `offsets` to the output: about `bytes_max` bytes, and at least one
-/// batch. Returns the number of bytes.
+/// Outputs the partition's cached batches that lie in the range `offsets`. Stops after about `bytes_max` bytes, but
+/// outputs at least one batch. Returns the number of bytes.
 pub fn read_partition(
     memory: &mut dyn Memory,
     cache: &TailCache,
@@ -118,7 +118,7 @@ pub fn read_open(
     LaneRead::Ready { end, bytes: copy.len }
 }
 
-/// Returns as many of a write group's entries as fit in `room`, starting at LSN `from`, but at least `least` entries.
+/// Returns a write group's entries, starting at LSN `from`. Returns as many as fit in `room`, but at least `least`.
 /// Also returns the LSN after the last returned entry.
 fn part_of(
     memory: &dyn Memory,

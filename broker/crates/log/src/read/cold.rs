@@ -1,11 +1,11 @@
-//! Describes a fetch to the log: the partitions whose next batch is not in memory, and must be loaded from the disk or
-//! the bucket.
+//! Describes a fetch to the log by listing its cold partitions. A cold partition's next batch is not in memory, and
+//! must be loaded from the disk or the bucket.
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use crate::state::partitions::Partition;
 
-/// The partitions of a fetch whose next batch must be loaded. They all belong to the same lane and are loaded from the
+/// The partitions whose next batch must be loaded for a fetch. They all belong to the same lane and are loaded from the
 /// same source, either the disk or the bucket. One pass of the fetch produces this list.
 #[derive(Debug)]
 pub struct ColdFetch<'a> {

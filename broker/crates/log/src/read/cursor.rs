@@ -37,7 +37,7 @@ pub enum Progress<End> {
     More,
     /// The read is complete, and has found entries.
     Ready,
-    /// The read is complete without any entry.
+    /// The read is complete, but has found no entries.
     Ended(End),
 }
 
@@ -71,10 +71,10 @@ pub trait Selection {
     /// Called when the entries from `next` up to `found` are missing. Returning `None` continues the read after them.
     fn on_missing(&mut self, next: Lsn, found: Lsn) -> Option<Self::End>;
 
-    /// Called when the readable part of the segment ends before the entry `next`.
+    /// Called when the readable part of the segment ends without reaching the entry `next`.
     fn on_end(&self, next: Lsn) -> Self::End;
 
-    /// True if no entry from `next` on may be served.
+    /// True if the entry `next` and all later entries must not be served.
     fn is_past_end(&self, next: Lsn) -> bool;
 }
 
@@ -88,9 +88,9 @@ pub struct SegmentCursor {
     /// LSN of the entry at `position`, or of the next write group.
     next_lsn: Lsn,
     expects: Expects,
-    /// Set while the cursor's position comes from an index entry and has not been verified. A repair may have moved the
-    /// log entry that the index points to. In that case the cursor restarts at the segment's first write group, whose
-    /// first LSN is stored here.
+    /// Set if the cursor's position came from an index entry and has not been verified yet. A repair may have moved the
+    /// log entry that the index points to. In that case the cursor restarts at the segment's first write group. The
+    /// value is the first LSN of that write group.
     is_at_index_entry: Option<Lsn>,
     /// Minimum size of the next read, in bytes.
     read_bytes_min: u64,
@@ -372,8 +372,8 @@ impl SegmentCursor {
     ) -> Step<S::End> {
         let entry_bytes = header.entry_bytes() as u64;
         // The read ends here in two cases. If the read has already taken entries, `end` returns them and ignores the
-        // `on_corrupt` result, and the next read starts with this entry. Otherwise the read ends only if the entry
-        // extends beyond the segment's readable part, in which case the entry really is corrupt.
+        // `on_corrupt` result, and the next read starts with this entry. The read also ends if the entry extends beyond
+        // the segment's readable part. In that case the entry really is corrupt.
         if self.found_bytes > 0 || self.position + entry_bytes > self.end_position {
             return self.end(selection.on_corrupt(header));
         }

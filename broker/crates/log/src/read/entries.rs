@@ -23,7 +23,8 @@ pub enum Scope {
     Entries,
     /// The scrub verifies the checksums of the entries. Scrub reads have their own counter.
     Scrub,
-    /// The reader wants only the checkpoint that precedes the first entry, which serves as the lane's snapshot.
+    /// The reader wants only the checkpoint that precedes the first entry. That checkpoint serves as the lane's
+    /// snapshot.
     Snapshot,
 }
 
@@ -49,7 +50,8 @@ impl Selection for EntrySelection {
     fn choose(&mut self, header: &EntryHeader, found_bytes: u32) -> Choice<Lsn> {
         let is_first = found_bytes == 0;
         let is_snapshot = self.scope == Scope::Snapshot;
-        // A result never starts with a local entry, except for a snapshot, which is the local checkpoint before `from`.
+        // A result normally does not start with a local entry. The exception is a snapshot, which is the local
+        // checkpoint before `from`.
         if header.is_before(self.from) || header.is_local() && is_first && !is_snapshot {
             return Choice::Skip;
         }

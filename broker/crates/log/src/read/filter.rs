@@ -1,8 +1,9 @@
-//! The batch filter extracts the wanted batches from the blocks of a [`Plan`], which arrive in file order. The batches
-//! are copied, so that a reply does not pin other partitions' bytes.
+//! The batch filter extracts the wanted batches from the blocks that a [`Plan`] lists. The blocks arrive in file order.
+//! The batches are copied, so that a reply does not pin other partitions' bytes.
 //!
 //! The filter never diagnoses damage. It stops at the first byte that disagrees with the index, and keeps the batches
-//! it has verified. A partition left without batches is then read by the cursor, which needs no index.
+//! it has verified. If that leaves a partition without batches, the partition is read by the cursor, which needs no
+//! index.
 
 use std::collections::VecDeque;
 
@@ -28,9 +29,9 @@ const _: () = assert!(WRITE_GROUP_HEADER_BYTES == ENTRY_HEADER_BYTES);
 pub struct BatchFilter {
     lane: LaneId,
     nonce: u64,
-    /// File ranges left to scan. The start of the first run, and its LSN, advance as we go.
+    /// File ranges that remain to be scanned. The first run's start position and LSN advance during the scan.
     runs: VecDeque<Run>,
-    /// Partition of the entry that was scanned last, which ends where the first run now starts.
+    /// Partition of the most recently scanned entry. That entry ends where the first run now starts.
     previous: Option<PartitionId>,
     /// The last bytes of the previous part of the file, since a header may span two parts.
     carry: [u8; ENTRY_HEADER_BYTES],
@@ -69,7 +70,7 @@ pub struct Output {
     slot_bytes: usize,
     /// Unused end of the last slot.
     free: Option<Piece>,
-    /// Bytes still expected, which determine the size of the next slot.
+    /// How many more bytes are expected. This number determines the size of the next slot.
     expected_bytes: usize,
 }
 
@@ -141,8 +142,9 @@ impl BatchFilter {
             self.carry = *last;
         }
         if halt == Halt::Full {
-            // A partition that is listed without batches is assumed to have a bad index, and is read again with the
-            // cursor. But here the read merely filled up before reaching such partitions, so remove them from the list.
+            // If a partition is listed without batches, its index is assumed to be bad, and the cursor reads the
+            // partition again. In this case, however, the read merely reached its limit before it got to those
+            // partitions, so remove them from the list.
             self.found.retain(|batches| batches.bytes > 0);
         }
         halt
@@ -213,9 +215,9 @@ impl BatchFilter {
             taken > 0 && taken as usize + header.entry_bytes() > max as usize
         };
         let is_unexplained_jump = header.base_offset > want.offsets.start.max(want.compacted_end);
-        // Stop collecting batches for this partition if offsets are missing that compaction cannot have removed, if the
-        // batch is beyond the plan, or if the partition has reached its byte limit. An empty range marks the partition
-        // as done. The other partitions continue.
+        // Stop collecting batches for this partition in three cases: there is a hole in the offsets that compaction
+        // cannot explain, the batch is beyond the plan, or the partition has reached its byte limit. An empty range
+        // marks the partition as done. The other partitions continue.
         if is_unexplained_jump
             || header.next_offset() > want.offsets.end
             || overflows(*bytes, want.bytes_max)
@@ -313,9 +315,9 @@ fn header_at(
     Some(bytes)
 }
 
-/// Skips the padding at the end of a write group, or the header of the next one, and returns the new position. A
-/// damaged entry is skipped like padding. The damage is then detected at the next write group, which does not start
-/// with the expected LSN.
+/// Skips a write group's trailing padding or the next write group's header, and returns the new position. A damaged
+/// entry is skipped like padding. The damage is then detected at the next write group, which does not start with the
+/// expected LSN.
 fn skip_between_write_groups(
     bytes: &[u8],
     nonce: u64,

@@ -1,5 +1,5 @@
-//! Scans, which read every entry of a segment starting at an index entry. They serve followers, repairs and lookups by
-//! time, and report any damage.
+//! A scan starts at an index entry and reads every entry of the segment from there on. Scans serve followers, repairs
+//! and lookups by time, and report any damage.
 //!
 //! A scan finds its start position in the index, requests the file piece by piece, and then delivers its result.
 //!
@@ -133,7 +133,8 @@ impl Reads {
         self.start_at(cx, at, index_entry);
     }
 
-    /// Continues searching the pages of all partitions, then starts at the best index entry found.
+    /// Continues the search through the index pages of all partitions. When the search is complete, starts the scan at
+    /// the best index entry that was found.
     fn search_all_pages(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &mut self.jobs[at];
         let (IndexSearch::AllPages { next_page, best }, Some(sealed)) =
@@ -318,7 +319,7 @@ impl Reads {
         }
     }
 
-    /// Called when an index page has been read, which determines where to start.
+    /// Called when an index page has been read. The page determines where the scan starts.
     fn on_index_read(&mut self, cx: &mut ReadContext<'_, '_>, at: usize) {
         let job = &mut self.jobs[at];
         let sequence = job.segment.sequence;

@@ -1,10 +1,10 @@
 //! A load reads one consumer's next batches from disk into the read-ahead cache. It issues one batched read after
-//! another, in log order, and keeps running after the fetch that started it has returned. `loads.rs` decides its size
-//! and schedules it.
+//! another, in log order, and keeps running after the fetch that started it has returned. `loads.rs` decides each
+//! load's size and schedules the loads.
 //!
 //! Each batched read covers one segment, with one requested offset range per partition. A partition is full once the
-//! batches cached ahead of the consumer reach the partition's byte limit. If a load cannot provide a batch, it records
-//! the offset as a miss, and the fetch then reads that batch directly.
+//! size of its cached but unfetched batches reaches the partition's byte limit. If a load cannot provide a batch, it
+//! records the offset as a miss, and the fetch then reads that batch directly.
 
 use corelog_protocol::ids::{Offset, PartitionId};
 
@@ -44,7 +44,7 @@ pub struct PartitionProgress {
     partition: PartitionId,
     stock: Stock,
     stock_bytes_max: usize,
-    /// The segment containing the batch after the cached ones, as of the last lookup.
+    /// The segment that contains the first batch after the cached batches, as of the last lookup.
     sequence: u64,
 }
 
@@ -153,7 +153,7 @@ impl Load {
         self.bytes_left == 0 || self.partitions.is_empty() || self.requester.has_left()
     }
 
-    /// Whether both loads need the same batch next, and so are probably for the same consumer.
+    /// Whether both loads need the same batch next. If so, they are probably for the same consumer.
     pub fn overlaps(&self, other: &Self) -> bool {
         other.partitions.iter().any(|other| self.end_of(other.partition) == Some(other.stock.end))
     }
@@ -210,8 +210,8 @@ impl Load {
             want.bytes_max = u32::try_from(room).unwrap_or(u32::MAX);
         }
 
-        // Split the remaining bytes into reads of equal size. That avoids a tiny last read, which would be wasteful
-        // because the block on the boundary between two reads is read twice.
+        // Split the remaining bytes into reads of equal size. That avoids a tiny last read. Such a read would be
+        // wasteful, because the block at the boundary between two reads has to be read twice.
         let bytes_max = self.bytes_left.div_ceil(self.bytes_left.div_ceil(bytes_max));
         self.running = Some(Running { sequence: segment.sequence, bytes_max, is_outdated: false });
 
@@ -270,12 +270,12 @@ impl Load {
         read_ahead.put(cx.io.now.monotonic, sequence, found, output);
 
         // If the batched read stopped at one of its limits, charge at least `bytes_max`, even if it found less. This
-        // bounds the work of a load whose partitions have little data in the segment.
+        // bounds the work of a load when its partitions have little data in the segment.
         let counted_bytes = if stop == Stop::Full { bytes.max(bytes_max) } else { bytes };
         self.bytes_left = self.bytes_left.saturating_sub(counted_bytes);
 
         // `Exhausted` means that the batched read stopped before reaching its own limit. So each partition that still
-        // has data in this segment is either full or held up by a full one, and is removed from the load. This
+        // has data in this segment is either full or blocked by a full partition, and is removed from the load. This
         // reasoning does not apply if a later fetch has replaced the partitions in the meantime (`is_outdated`).
         let mut is_segment_done = false;
         if let Stop::Exhausted { barrier } = stop
@@ -313,8 +313,8 @@ impl Barrier {
 }
 
 /// Chooses the segment at which a load begins. The choice is based on the first partition's segment, so that no
-/// partition starves. The load begins up to `TOGETHER_BYTES` before that segment, so that partitions that are slightly
-/// behind can catch up. Those partitions would otherwise need the same blocks again shortly afterward.
+/// partition starves. The load begins up to `TOGETHER_BYTES` before that segment, which lets slightly lagging
+/// partitions catch up. Those partitions would otherwise need the same blocks again shortly afterward.
 fn first_sequence(segments: &Segments, partitions: &[PartitionProgress]) -> u64 {
     let Some(chosen) = partitions.first().map(|progress| progress.sequence) else { return 0 };
     let mut first = chosen;

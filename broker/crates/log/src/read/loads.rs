@@ -12,7 +12,8 @@ use super::read_ahead::{ReadAheadCache, Stock};
 use super::{ColdFetch, ColdPartition, ReadContext, Reads};
 use crate::step::{ColdSource, LoadId, LogEvent};
 
-/// Size of one batched read. It is planned in one step, which takes about a time slice for 1 KB batches.
+/// Size of one batched read. The read is planned in a single step. With 1 KB batches, that planning takes about one
+/// time slice.
 const BATCHED_READ_BYTES_MAX: usize = 2 << 20;
 /// Minimum size of a read-ahead load. Two consecutive loads may both read the 64 KiB at their boundary, so smaller
 /// loads would waste too much disk bandwidth.
@@ -30,7 +31,7 @@ const RUNNING_MAX: usize = 16;
 /// before each batched read, so that the read can reuse those buffers instead of page-faulting new ones.
 const FETCHED_BYTES_MAX: usize = 8 << 20;
 
-/// The partitions of a fetch, each with its cached batches for the next fetch.
+/// The partitions of a fetch, each with the batches that are cached for the consumer's next fetch.
 struct Supply {
     partitions: Vec<(ColdPartition, Stock)>,
     stock_bytes: usize,
@@ -52,7 +53,7 @@ impl Supply {
 
     /// Bytes to load for the fetch itself.
     fn needed_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
-        // A fetch that has found any batch, or whose batches are already in the read-ahead cache, makes progress
+        // If the fetch has found a batch, or if its batches are already in the read-ahead cache, it makes progress
         // without a load. Otherwise the load is bounded by the reply size, one batched read, the partitions' limits,
         // and the memory that the fetch may use.
         if self.stock_bytes > 0 || self.partitions.iter().any(|(cold, _)| cold.found_bytes > 0) {
@@ -66,7 +67,7 @@ impl Supply {
         fetch.bytes_max.min(self.limit_bytes)
     }
 
-    /// The number of cached bytes up to which the log reads ahead.
+    /// The log reads ahead until this many bytes are cached.
     fn target_bytes(&self, fetch: &ColdFetch<'_>) -> usize {
         let fetch_bytes = self.fetch_bytes(fetch);
         (AHEAD_FETCHES * fetch_bytes).clamp(AHEAD_BYTES_MIN, AHEAD_BYTES_MAX).max(fetch_bytes)
@@ -77,10 +78,10 @@ impl Supply {
         let target_bytes = self.target_bytes(fetch);
         let bytes = target_bytes.saturating_sub(self.stock_bytes).min(fetch.ahead_room);
 
-        // Refill the cache in large steps, but before it runs out.
+        // Refill the cache in large steps, but do not wait until it is empty.
         let is_low = self.stock_bytes < self.fetch_bytes(fetch).max(target_bytes / 2);
         // Read ahead only for a sequential consumer. Either the consumer is known to be sequential (`is_sequential`),
-        // or the read-ahead cache has or had the batch just before one of the requested offsets.
+        // or the batch just before one of the requested offsets is, or was, in the read-ahead cache.
         let continues = |cold: &ColdPartition| read_ahead.leads_to(cold.partition, cold.offset);
         let is_due = is_low
             && bytes >= REFILL_BYTES_MIN

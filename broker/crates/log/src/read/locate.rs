@@ -89,8 +89,8 @@ pub fn index_entries_in_memory<'a>(
         return Some(active.index_entries().index_entries_of(&part));
     }
 
-    // Do not use an incomplete index. Such an index cannot show whether missing offsets were compacted or lost. Only a
-    // scan can determine that, by checking that the LSNs are contiguous.
+    // Do not use an incomplete index, because it cannot show whether missing offsets were compacted or lost. Only a
+    // scan can tell the difference, by checking that the LSNs are contiguous.
     let sealed = cx.segments.find_sealed(sequence)?;
     let index = sealed
         .index
@@ -120,8 +120,8 @@ fn locate(segments: &Segments, partition: &Partition, offset: Offset) -> Result<
         lost_to = lost_to.min(Offset(part.first_offset));
     }
 
-    // Binary search for the last segment in which the partition starts at or below the offset. Segments without batches
-    // of the partition are skipped.
+    // Binary search for the last segment in which the partition starts at or below the offset. The search skips
+    // segments that hold none of the partition's batches.
     let mut range = 0..segments.sealed().len();
     let mut last = None;
     while !range.is_empty() {
@@ -157,11 +157,11 @@ fn skip_compacted(
     if offset >= compacted_end {
         return offset;
     }
-    // `Ok` means that a segment has the offset, so there is nothing to skip. `Err` has the next
-    // offset that a segment does have.
+    // `Ok` means that a segment contains the offset, so there is nothing to skip. `Err` holds the next offset that is
+    // present in some segment.
     let Err(next) = locate(segments, partition, offset) else { return offset };
-    // The missing offsets would be between the last earlier segment that has the partition and the segment containing
-    // `next`. Treat them as compacted only if none of those segments is missing or has an incomplete index.
+    // The missing offsets would lie somewhere between the partition's previous segment and the segment that contains
+    // `next`. Treat the offsets as compacted only if all segments in that range are present and have a complete index.
     let (mut is_intact, mut lsn) = (true, segments.first_lsn());
     for sealed in segments.sealed_with_entries() {
         let is_whole = !matches!(sealed.index_location, IndexLocation::Incomplete);
@@ -244,8 +244,8 @@ pub fn index_entry_in_active(
             let reached = index_entries
                 .last_reached(|index_entry| is_read && index_entry.offset <= selection.wanted().0);
             reached.and_then(|at| index_entries.get(at)).or_else(|| {
-                // Ignore the index entries of batches that are not on disk yet, which a lookup by time could otherwise
-                // select.
+                // Ignore the index entries of batches that are not on disk yet. Otherwise a lookup by time could select
+                // such an index entry.
                 let mut index_entries: Vec<_> = index_entries.iter().collect();
                 index_entries.retain(|index_entry| {
                     u64::from(index_entry.position) < active.durable_position

@@ -1,15 +1,15 @@
 //! The read path. Recent entries are served immediately from the tail cache ([`cached`]), and older ones from disk in
 //! bounded pieces. An entry from disk is served only if its header is intact and belongs to this lane, its LSN follows
-//! the previous one, and its body is intact.
+//! that of the previous entry, and its body is intact.
 //!
 //! A disk read stays within one segment, and takes one of two paths:
 //!
-//! - A batched read ([`batched_read`]) reads partitions' batches, touching only the blocks that the index points to. It gets
-//!   the index entries from the [`page_cache`], makes a [`plan`], and passes the blocks through the batch filter
+//! - A batched read ([`batched_read`]) reads partitions' batches, touching only the blocks that the index points to. It
+//!   gets the index entries from the [`page_cache`], makes a [`plan`], and passes the blocks through the batch filter
 //!   ([`filter`]). For fetches, a [`load`] issues batched reads over many partitions, and stores the batches in the
 //!   read-ahead cache ([`read_ahead`]).
 //! - A scan ([`job`]) moves a [`cursor`] over all entries from a given position on. It serves followers, repairs, the
-//!   scrub and lookups by time. It also takes over whenever a batched read finds no batch, and only a scan reports
+//!   scrub and lookups by time. A scan also takes over whenever a batched read finds no batch. Only a scan reports
 //!   damage.
 //!
 //! A queue also reads single records, each as an [`extent`]: a byte range in a segment. This is unrelated to the
@@ -72,7 +72,7 @@ use crate::write::writer::Writer;
 
 /// Maximum number of reads per log that may wait for the disk at the same time.
 const READS_MAX: usize = 64;
-/// Bytes that are read and verified in one step, unless a single entry is larger. Their CRC takes 25 µs.
+/// Bytes that are read and verified in one step, unless a single entry is larger. Computing their CRC takes 25 µs.
 const PIECE_BYTES: u64 = 256 << 10;
 /// Number of read end positions to remember, one for each follower that is far behind.
 const READ_ENDS_MAX: usize = 4;
@@ -106,13 +106,13 @@ struct Job {
     is_canceled: bool,
 }
 
-/// Which footer pages a lane read searches for its start position.
+/// The footer pages in which a lane read looks for its start position.
 #[derive(Clone, Copy, Debug)]
 enum IndexSearch {
     /// Only the page for lookups by LSN, which has one index entry per 32 KiB.
     LanePage,
     /// The pages of all partitions. They are searched if a damaged header lies between the lane page's index entry and
-    /// the wanted entry, because a partition's page may point past the damage.
+    /// the wanted entry. In that case, a partition's page may have an index entry that points past the damage.
     ///
     /// The pages before `next_page` have been searched. `best` is the index entry in those pages that is closest to the
     /// wanted entry without being past it.
@@ -158,7 +158,7 @@ pub struct ReadContext<'a, 'i> {
 pub struct Reads {
     jobs: Vec<Job>,
     batched_reads: Vec<BatchedRead>,
-    /// Results that the log has not collected yet. It does so within the same step.
+    /// Results that the log has not collected yet. The log collects them within the same step.
     outcomes: VecDeque<ReadOutcome>,
     issued: u64,
     /// Whether a read was rejected because too many were waiting. [`LogEvent::ReadRoom`] is sent when one of the
@@ -256,7 +256,7 @@ impl Reads {
         self.expire(memory, Monotonic::NEVER);
     }
 
-    /// Sets the segments for which new reads are rejected as busy, or clears them.
+    /// Sets or clears the range of segments for which new reads are rejected as busy.
     pub fn hold_back(&mut self, common: &mut Common, sequences: Option<RangeInclusive<u64>>) {
         self.held_back = sequences;
         if self.held_back.is_none() {
@@ -369,8 +369,8 @@ impl Reads {
         };
         let first = selection.wanted();
 
-        // The append times in the tail cache are sorted unless the clock has jumped (`steps`). The
-        // cache alone has the answer if its oldest batch is too early, or if it reaches back to the
+        // The append times in the tail cache are sorted unless the clock has jumped (`steps`). The cache alone can
+        // answer the lookup in two cases: its oldest batch is older than the requested time, or it reaches back to the
         // first offset that may match.
         if let Some(oldest) = partition.cached.front().filter(|_| steps.is_empty())
             && (oldest.time < time || oldest.base <= first)
@@ -435,8 +435,8 @@ impl Reads {
             .map_or(LaneRead::Busy, LaneRead::Waiting)
     }
 
-    /// Reads the checkpoint at the beginning of the log. It serves as the snapshot for a follower that needs entries
-    /// from before the log's first LSN.
+    /// Reads the checkpoint at the beginning of the log. If a follower needs entries from before the log's first LSN,
+    /// it gets this checkpoint as a snapshot.
     pub fn read_snapshot(&mut self, cx: &mut ReadContext<'_, '_>) -> LaneRead {
         let sealed = cx.segments.sealed_with_entries().next().map(ReadableSegment::from);
         let active = cx.segments.active().map(ReadableSegment::from);
@@ -451,7 +451,8 @@ impl Reads {
     }
 }
 
-/// Size of the first piece of a read for `bytes_max`. It covers at least the distance between two index entries.
+/// Size of the first piece when a read asks for `bytes_max` bytes. The piece covers at least the distance between two
+/// index entries.
 fn first_piece(bytes_max: u32) -> u64 {
     blocks(bytes_max.into()).clamp(INDEX_ENTRY_EVERY_BYTES, PIECE_BYTES)
 }

@@ -66,8 +66,8 @@ impl PageCache {
         Some(page_in(extent.piece, sealed, key.first_page, number))
     }
 
-    /// Caches the pages that were read into `slot` from their [`blocks_of`]. Returns false if all of the pages are
-    /// damaged. The intact pages stay cached at least until the next call, regardless of their size.
+    /// Caches the pages in `slot`, which holds the blocks that [`blocks_of`] returned for them. Returns false if all of
+    /// the pages are damaged. The intact pages stay cached at least until the next call, regardless of their size.
     pub fn insert(
         &mut self,
         cx: &mut ReadContext<'_, '_>,

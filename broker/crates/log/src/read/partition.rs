@@ -1,8 +1,8 @@
 //! Selects one partition's batches, for consumers and for lookups by time.
 //!
 //! The cursor (`cursor.rs`) scans the entries of all partitions in a segment, and passes each header to a
-//! [`PartitionSelection`]. A consumer read takes batches until it has enough. A lookup takes none and ends with a
-//! [`Verdict`], as does a read that hits damage.
+//! [`PartitionSelection`]. A consumer read takes batches until it has enough. A lookup takes no batches and ends with a
+//! [`Verdict`]. A read that hits damage also ends with a verdict.
 
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
@@ -76,13 +76,14 @@ impl PartitionSelection {
             Question::Time { from, .. } => from,
         };
 
-        // Ignore the index entries before the last one that starts at or before the wanted entry.
+        // Find the last index entry that starts at or before the wanted entry, and ignore all earlier index entries.
         let after = index_entries.partition_point(|index_entry| {
             index_entry.offset <= self.wanted.0 || index_entry.lsn <= from.0
         });
         let index_entries = &index_entries[after.saturating_sub(1)..];
 
-        // An index entry has the latest time of the batches it covers, so a lookup can skip those that are too old.
+        // An index entry records the latest time of the batches that it covers, so a lookup can skip the index entries
+        // that are too old.
         match self.question {
             Question::Records { .. } => index_entries.first(),
             Question::Time { time, .. } => index_entries

@@ -10,8 +10,9 @@
 //! need the same blocks again.
 //!
 //! A partition is full when its next index entry would exceed the `bytes_max` of its requested range. If the batches
-//! are small, a full partition also stops the partitions whose next batches are nearby in the file, again to keep them
-//! together. The file position up to which partitions are stopped is called the barrier.
+//! are small and one partition is full, the plan also stops the partitions whose next batches are nearby in the file.
+//! This too keeps the partitions together. A partition counts as nearby if its next batch is before a file position
+//! called the barrier.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

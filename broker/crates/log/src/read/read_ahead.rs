@@ -16,11 +16,11 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use super::filter::{Batches, Output};
 use super::{ColdPartition, hand_out};
 
-/// A `Lot` is kept for this long after it has been fetched, since other consumers may be close behind.
+/// A `Lot` is kept for this long after it has been fetched, since other consumers may soon need the same batches.
 const FETCHED_LIFETIME: Nanos = Nanos::from_secs(1);
 /// Heap bytes of an item, including its keys and a few pieces.
 const ITEM_BYTES: usize = 256;
-/// Number of consecutive fetches of the same offset after which the consumer counts as stuck in that partition.
+/// After this many consecutive fetches of the same offset, the consumer is considered stuck in that partition.
 const STUCK_AFTER_FETCHES: u32 = 16;
 /// Maximum size of `ReadAheadCache::misses`. Dropping an element is harmless: the fetch just starts another load for
 /// that offset.
@@ -35,8 +35,8 @@ pub struct ReadAheadCache {
     /// are also sorted by start offset.
     items: BTreeMap<Key, Item>,
     lots: Lots,
-    /// Offsets that a fetch must read directly instead of starting a load, because an earlier load did not find the
-    /// batch, or the batch was evicted unread.
+    /// Offsets that a fetch must read directly instead of starting a load. An offset is added if an earlier load did
+    /// not find its batch, or if the batch was evicted unread.
     misses: BTreeSet<(PartitionId, Offset)>,
     /// One end offset from each `Lot` that was evicted after being fetched. If a slow consumer later fetches from such
     /// an offset, it is still recognized as reading sequentially.
@@ -99,7 +99,7 @@ struct Lot {
     keys: Vec<Key>,
     output: Output,
     unread_count: usize,
-    /// When the lot last changed between unread and fetched, or was created.
+    /// When the lot was created, or when it last switched between the unread and the fetched state.
     since: Monotonic,
 }
 
@@ -215,7 +215,7 @@ impl ReadAheadCache {
     /// batches.
     pub fn on_fetched(&mut self, now: Monotonic, cold: &ColdPartition) -> Option<Stock> {
         // Find the offset of the consumer's next fetch. If this fetch got its batches from this cache, `serve` has
-        // recorded their end in the first item. If there is no such record, the fetch read the batches directly.
+        // recorded their end in the first item. If no end was recorded, the fetch read the batches directly.
         let mut next = cold.offset;
         if cold.found_bytes > 0 {
             let (_, first) = self.items.range(ending_after(cold.partition, next)).next()?;
@@ -245,7 +245,7 @@ impl ReadAheadCache {
             if item.start > stock.end {
                 break;
             }
-            // Count the item's bytes in proportion to its offsets from `stock.end` on.
+            // Count only the fraction of the item's bytes that corresponds to its offsets from `stock.end` on.
             let weighted_bytes = u64::from(item.bytes).saturating_mul(key.end.0 - stock.end.0);
             stock.bytes += weighted_bytes.div_ceil(key.end.0 - item.start.0) as usize;
             stock.end = key.end;
@@ -253,7 +253,7 @@ impl ReadAheadCache {
         stock
     }
 
-    /// Whether the cache has or had the batch just before this offset. If so, a fetch at this offset continues an
+    /// Whether the batch just before this offset is, or was, in the cache. If so, a fetch at this offset continues an
     /// earlier one.
     pub fn leads_to(&self, partition: PartitionId, offset: Offset) -> bool {
         let first = self.items.range(ending_from(partition, offset)).next();
@@ -285,7 +285,7 @@ impl ReadAheadCache {
         }
     }
 
-    /// Drops the oldest fetched lots until they total at most `kept_bytes`.
+    /// Drops the oldest fetched lots until the remaining ones total at most `kept_bytes`.
     pub fn drop_fetched(&mut self, memory: &mut dyn Memory, kept_bytes: usize) {
         while self.lots.fetched_bytes > kept_bytes
             && let Some((&number, _)) = self.lots.fetched.first_key_value()

@@ -1,9 +1,9 @@
-//! Uses only the index to skip the records that cannot match a lookup by timestamp.
+//! Skips the records that cannot match a lookup by timestamp. This module uses only the index.
 //!
-//! Producers can set timestamps in any order, so the index stores the highest timestamp for ranges of a partition's
-//! batches: one per segment, and one per index entry. The log does not decode any batch here. It returns the start of
-//! the first range that may contain the answer, and the caller reads from there. The caller asks again if the matching
-//! records turn out to be deleted or uncommitted.
+//! Producers can set timestamps in any order, so the index stores the highest timestamp in each range of a partition's
+//! batches. There is one such range per segment, and one per index entry. The log does not decode any batch here. It
+//! returns the start of the first range that may contain the answer, and the caller reads from there. The caller asks
+//! again if the matching records turn out to be deleted or uncommitted.
 
 use std::ops::Range;
 
@@ -25,7 +25,7 @@ pub struct TimestampFilter {
     pub offsets: Range<Offset>,
     /// In ms since the Unix epoch.
     pub timestamp_min: i64,
-    /// Whether the lookup is for the highest timestamp. If so, records are also skipped if the index proves that
+    /// Whether the lookup is for the highest timestamp. Such a lookup also skips a record if the index proves that
     /// another record in `offsets` has a higher timestamp.
     pub wants_highest: bool,
 }
@@ -56,7 +56,8 @@ impl TimestampFilter {
             && stretch.offsets.start < self.offsets.end.0
     }
 
-    /// Returns the offset to read from, given the partition's index entries in one segment and the offset after them.
+    /// Returns the offset to read from, given the partition's index entries in one segment and the end offset of the
+    /// last one.
     fn skip_index_entries(&mut self, index_entries: &[IndexEntry], end: u64) -> Offset {
         let ends = index_entries.iter().skip(1).map(|index_entry| index_entry.offset).chain([end]);
         let mut stretches = index_entries.iter().zip(ends).map(|(index_entry, end)| Stretch {

@@ -1,7 +1,7 @@
-//! Decides what it means for recovery if the device cannot read a block.
+//! Decides how recovery handles a block that the device cannot read.
 //!
-//! An unreadable block counts as missing, like a corrupt one. After a power failure, it is often the block that was
-//! being written, and it will never be written again, so it must not keep the log from starting.
+//! An unreadable block counts as missing, like a corrupt one. A power failure often leaves the block that was being
+//! written unreadable. That block will never be written again, so it must not keep the log from starting.
 //!
 //! Recovery must still decide whether such a block could have held acknowledged entries. Write groups are contiguous
 //! and are acknowledged in order. So if the block right after the last write group is readable and holds no write
@@ -43,8 +43,8 @@ impl Survey {
         true
     }
 
-    /// Whether the block where this segment's next write group would start is unreadable. That block may have started a
-    /// write group, which further write groups may have followed.
+    /// Whether the block where this segment's next write group would start is unreadable. If so, a write group may
+    /// start in that block, and more write groups may follow it.
     pub(super) fn is_end_unreadable(&self, at: usize) -> bool {
         let last = self.write_groups.last().filter(|found| found.segment == at);
         let next = last.map_or(WRITE_GROUPS_START, |found| found.write_group.end_position);
@@ -69,7 +69,8 @@ impl Survey {
             let is_among_write_groups = (WRITE_GROUPS_START..next).contains(position);
             is_among_write_groups || *position == next && !is_followed
         };
-        // Ignore a segment if a later startup has already recorded where it ends. `u64::MAX` means that none has.
+        // Ignore a segment if a later startup has already recorded where the segment ends. `u64::MAX` means that no end
+        // was recorded.
         let latest =
             self.bad_blocks.iter().filter(|(at, _)| self.superseded_from[*at] == Lsn(u64::MAX));
         latest.copied().find(is_doubtful)

@@ -2,9 +2,9 @@
 //! scan.
 //!
 //! Every header and footer records the LSN up to which the log was durable when it was written. `D` is the highest such
-//! LSN in any intact one. Entries below D were durable, so damage there is corruption: it remains as a missing range
-//! and is never truncated. Damage from D on is a write that was torn by a crash. The log then ends before the damage,
-//! and the next segment's header marks the rest as truncated (its `supersedes` field).
+//! LSN in any intact header or footer. Entries below D were durable, so damage there is corruption: it remains as a
+//! missing range and is never truncated. Damage from D on is attributed to a write that a crash has torn. The log then
+//! ends before the damage, and the next segment's header marks the rest as truncated (its `supersedes` field).
 //!
 //! ```text
 //! LSN   0 1 ~ 3 4 │ 5 ~ 7      ~ unreadable
@@ -121,8 +121,8 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             continue;
         }
 
-        // LSNs and epochs never decrease within a log, so a write group in which either goes backward is not part of
-        // this log.
+        // LSNs and epochs never decrease within a log, so a write group is not part of this log if its LSN or its epoch
+        // goes backward.
         let is_stale = write_group.first_lsn < next_lsn;
         let epoch_decreases = write_group.epoch_first != 0 && write_group.epoch_first < epoch;
         if has_ended || is_stale || epoch_decreases {
@@ -177,9 +177,9 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             decision.damaged_segments.push(*segment);
         }
 
-        // Detect two more kinds of corruption. If a write group with only local entries is lost, no LSN is missing, but
-        // a write group number is. And if the log's first write group has no checkpoint, the state at the start of the
-        // log is unknown.
+        // Detect two more kinds of corruption. If a write group with only local entries is lost, the LSNs have no hole,
+        // but the write group numbers do. And if the log's first write group has no checkpoint, the state at the start
+        // of the log is unknown.
         let is_local_lost =
             write_group.number > number && write_group.first_lsn < flushed_ends[*segment];
         let lacks_checkpoint =
@@ -229,8 +229,8 @@ pub fn durable_end(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) ->
 
 /// Computes the durable end separately for each segment, using only the headers written before the next startup.
 ///
-/// This is used to decide whether a damaged write group of local entries was durable. Headers from a later run cannot
-/// prove that, because recovery keeps the entries after such a write group even if a crash tore it.
+/// The result is used to decide whether a damaged write group of local entries was durable. Headers from a later run of
+/// the broker are no proof, because even if a crash tore such a write group, recovery keeps the entries that follow it.
 pub fn flushed_ends(headers: &[HeaderBounds], limits: &[Lsn], found: &[Found]) -> Vec<Lsn> {
     let mut ends: Vec<_> = headers.iter().map(|header| header.durable_end).collect();
     for Found { segment, write_group } in found {
@@ -358,8 +358,8 @@ mod tests {
     #[test]
     fn damaged_write_group_of_local_entries_does_not_end_the_log() {
         let padding = damaged(local(0, 2, 2, 1));
-        // The damaged write group may be torn, but the following write group may have been acknowledged, and continues
-        // with the next LSN.
+        // The damaged write group may be torn. But the next write group continues with the next LSN, and may have been
+        // acknowledged.
         let found = [write_group(0, 0..2, 0), padding, write_group(0, 2..3, 2)];
         let decision = decide(&[PLAIN], &found);
         assert_eq!(accepted(&decision), [(0, 2), (2, 3)]);

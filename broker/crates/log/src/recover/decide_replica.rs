@@ -1,6 +1,6 @@
 //! Decides which entries survive on a replica: all entries below the first missing range. A torn entry and a corrupt
-//! one look the same, and another replica may have the missing entry. So the entries above the missing range are not
-//! served, but are not dropped yet either. The decision reports the highest LSN that they reach.
+//! one look the same, and another replica may have the missing entry. So the entries above the missing range are kept
+//! for now, but are not served. The decision reports the highest LSN that they reach.
 //!
 //! ```text
 //! LSN   0 1 ~ 3 4      The log ends after 1, and the replica may have acknowledged up to 4.
@@ -85,8 +85,8 @@ impl<'a> Scan<'a> {
             return;
         }
 
-        // Nothing is accepted after the first missing range. Later write groups only show up to which LSN this replica
-        // may have acknowledged entries.
+        // Nothing is accepted after the first missing range. Later write groups serve only to determine the highest LSN
+        // that this replica may have acknowledged.
         let end_lsn = group.end_lsn.min(limit);
         if let Some(end_of_unreadable) = &mut self.end_of_unreadable {
             *end_of_unreadable = end_lsn.max(*end_of_unreadable);
@@ -134,7 +134,7 @@ impl<'a> Scan<'a> {
         end_lsn: Lsn,
     ) -> bool {
         // A write group does not continue the log if LSNs are missing before it, or if its epoch decreases (0 means
-        // that no entry was readable). Nor can the log start above LSN 0 without a checkpoint.
+        // that no entry was readable). In addition, a log that starts above LSN 0 must start with a checkpoint.
         let epoch_decreases = group.epoch_first != 0 && group.epoch_first < self.epoch;
         let lacks_checkpoint = self.decision.accepted.is_empty()
             && !has_valid_checkpoint(group)
@@ -145,8 +145,8 @@ impl<'a> Scan<'a> {
             return false;
         }
         if lacks_checkpoint {
-            // The log's first checkpoint is missing, so the state left by the earlier, deleted segments is unknown. The
-            // replica starts over at LSN 0.
+            // The log's first checkpoint is missing, so the state that resulted from the earlier, deleted segments is
+            // unknown. The replica starts over at LSN 0.
             self.next = Lsn(0);
         } else if !epoch_decreases {
             let before = self.decision.accepted.last().map(|accepted| accepted.segment);
@@ -209,14 +209,14 @@ impl<'a> Scan<'a> {
         } = self;
         let durable_end = decision.durable_end;
         if decision.accepted.is_empty() && next > Lsn(0) {
-            // The log began at `next` with a checkpoint, which is lost. Without it, the state left by the earlier
-            // entries is unknown, so the replica starts over at LSN 0.
+            // The log began at `next` with a checkpoint, which is lost. Without that checkpoint, the state that
+            // resulted from the earlier entries is unknown, so the replica starts over at LSN 0.
             end_of_unreadable = Some(end_of_unreadable.unwrap_or_default().max(next));
             next = Lsn(0);
         }
 
-        // No write group follows the missing range, but a header proves that more entries were durable, so the end of
-        // the last segment is missing.
+        // No write group follows the missing range, but a header proves that more entries were durable. So the last
+        // segment has lost its final entries.
         if end_of_unreadable.is_none() && durable_end > next {
             missing_range_segment = decision.accepted.last().map(|accepted| accepted.segment);
         }

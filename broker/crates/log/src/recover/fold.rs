@@ -1,12 +1,12 @@
 //! Folds the surviving entries into the log's state: partition offset bounds, producers, epochs, the index of each
 //! scanned segment, and the entries that are replayed to the shard.
 //!
-//! Offsets are recorded in several places: batches, checkpoints, footers and log start entries. They only grow, so each
-//! bound is the maximum of all intact values.
+//! Offsets are recorded in several places: batches, checkpoints, footers and log start entries. Offsets only grow, so
+//! each bound is the maximum of all intact values.
 //!
-//! If an entry is lost together with its header, its partition and offsets are unknown. To make sure that no offset is
-//! ever used twice, every partition whose offsets are not recorded again later skips more offsets than the lost entries
-//! could have used.
+//! If an entry is lost together with its header, its partition and offsets are unknown. No offset may ever be used
+//! twice. So unless a partition's offsets are recorded again later in the log, the partition skips ahead by more
+//! offsets than the lost entries could have used.
 //!
 //! ```text
 //! for each segment   begin ─ [on_index, for a footer] ─ [begin_walk ─ on_item … ─ end_walk] ─ [seal]
@@ -42,8 +42,8 @@ pub struct LogReplay {
     /// Counts missing LSNs, so that no offset is used twice. A checkpoint or a footer resets the count.
     lost: LostEntries,
     segment: SegmentReplay,
-    /// Whether a scan hit unreadable entries, which may have been a producer's batches or the outcome of an atomic
-    /// write. The flag is never reset, and makes recovery discard the whole producer table.
+    /// Whether a scan hit unreadable entries, which may have held a producer's batches or the outcome of an atomic
+    /// write. The flag is never reset. If it is set, recovery discards the whole producer table.
     has_missed: bool,
     replays: Vec<(EntryHeader, Vec<u8>)>,
     /// Append time of the last entry.
@@ -191,9 +191,9 @@ impl LogReplay {
         self.segment.has_checkpoint = false;
     }
 
-    /// Finishes scanning the segment. `is_base` means that the recovered state relies on this segment's checkpoint. The
-    /// presence of that checkpoint must be checked explicitly, because a local checkpoint takes no LSN, so its loss
-    /// would leave no hole in the LSNs.
+    /// Finishes scanning the segment. `is_base` means that the recovered state relies on this segment's checkpoint. A
+    /// local checkpoint takes no LSN, so its loss would leave no hole in the LSNs. The presence of the checkpoint must
+    /// therefore be checked explicitly.
     pub fn end_scan(&mut self, is_base: bool) {
         // Entries were missed if the needed checkpoint was unreadable, or if the scan stopped short of the segment's
         // end.
@@ -206,7 +206,8 @@ impl LogReplay {
         self.has_missed
     }
 
-    /// Folds a footer. The footer stands in for the segment's entries, except for those that are replayed to the shard.
+    /// Folds a footer. The footer stands in for the segment's entries, except for the entries that are replayed to the
+    /// shard.
     pub fn on_index(&mut self, partitions: &mut Partitions, index: &SegmentIndex) {
         self.segment.has_footer = true;
         self.lost.reach(Lsn(index.first_lsn));
@@ -436,8 +437,8 @@ impl LogReplay {
         self.time_last
     }
 
-    /// The offset at which a partition starts if recovery has found no trace of it. The lost entries may have belonged
-    /// to such a partition.
+    /// The offset at which a partition starts if recovery has found no trace of it. This offset allows for the
+    /// possibility that the lost entries belonged to that partition.
     pub fn offset_floor(&self) -> Offset {
         Offset(self.offset_floor)
     }

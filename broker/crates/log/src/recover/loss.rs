@@ -16,7 +16,8 @@ use crate::format::WRITE_GROUPS_START;
 use crate::step::{LogConfig, LossKind, LostFile};
 
 impl Survey {
-    /// Looks for listed segments without a file. Called while truncated and replaced segments are still in the list.
+    /// Looks for segments that the manifest lists but that have no file. Must run before the truncated and replaced
+    /// segments are set aside.
     pub(super) fn find_missing_files(&mut self) {
         let sequences = |segment: &FoundSegment| {
             let replaces_through = segment.header.and_then(|header| header.replaces_through);
@@ -31,7 +32,7 @@ impl Survey {
     }
 
     /// Whether this segment comes after a lost one, in which case a replica must not use it. The lost segment's header
-    /// may have recorded a truncation, so it is unknown which of the earlier entries this segment continues.
+    /// may have recorded a truncation, so it is unknown which of the earlier entries precede this segment in the log.
     pub(super) fn is_behind_lost_file(&self, config: &LogConfig, at: usize) -> bool {
         config.replicated
             && self.lost_file.is_some_and(|lost| lost.sequence < self.segments[at].sequence)
@@ -93,9 +94,9 @@ impl Survey {
         self.decision.entries_corrupt = self.decision.entries_corrupt.max(1);
     }
 
-    /// Detects segment files that were replaced by an older copy in a way that leaves no hole in the LSNs. There are two
-    /// cases: a copy of the oldest segment from before its first write group, and a copy of any segment from before a
-    /// rewrite. A replica cannot keep any part of such a log.
+    /// Detects a segment file that was replaced by an older copy of itself, even though the LSNs have no hole. There
+    /// are two cases. Either the oldest segment was copied before its first write group was written, or any segment was
+    /// copied before it was rewritten. A replica cannot keep any part of such a log.
     fn loss_from_the_start(&self) -> Option<LostFile> {
         let sequence = self.manifest.oldest_sequence()?;
         // The segment is not found if a snapshot or a truncation has invalidated it.
@@ -124,7 +125,7 @@ impl Survey {
     }
 
     /// Checks whether a replica's newest listed segment is a stale copy. Only the end of the log needs this check,
-    /// because a missing range in the middle is detected anyway, and then repaired or truncated.
+    /// because a missing range in the middle of the log is detected anyway, and is then repaired or truncated.
     fn outdated_segment_of_replica(&self) -> Option<usize> {
         let at = self.attested_segment()?;
         self.is_short(self.manifest.durable_end.min(self.void_from[at])).then_some(at)
@@ -156,8 +157,8 @@ impl Survey {
         is_outdated.then(|| self.attested_segment().or(last.map(|(at, _)| at)))?
     }
 
-    /// Whether the write groups end before `durable_end`, with no unreadable write group after them that could hold the
-    /// rest.
+    /// Whether the write groups end before `durable_end`. Returns false if they are followed by an unreadable write
+    /// group that could hold the remaining entries.
     fn is_short(&self, durable_end: Lsn) -> bool {
         let first = self.segments.first().and_then(|first| first.header_bounds().supersedes);
         let ends = self.valid_write_groups().map(|(segment, _, lsns)| (lsns.end, segment));

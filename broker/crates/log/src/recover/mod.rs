@@ -7,12 +7,13 @@
 //! to an old segment and never continues one, so it may crash at any point and run again. Data that recovery reads may
 //! exist only in the device's cache, so the scanned files are fsynced before the log serves anything.
 //!
-//! An entry is known to have been durable if a later header or the manifest records a durable end above it. Incomplete
-//! write groups at the end of the log without such proof are a torn tail, since a crash may have interrupted their
-//! writes.
+//! An entry is known to have been durable if a later header or the manifest records a durable end above it. Without
+//! such proof, incomplete write groups at the end of the log count as a torn tail, since a crash may have interrupted
+//! their writes.
 //!
-//! Throughout, `at` is a segment's index among those found. Recovery has three phases. The first two are one disk job,
-//! which returns a `Survey`. The third changes the log's partitions, so it runs outside of a job:
+//! Throughout, `at` is a segment's index in the list of segments that recovery has found. Recovery has three phases.
+//! The first two run as one disk job, which returns a `Survey`. The third changes the log's partitions, so it runs
+//! outside of a job:
 //!
 //! 1. `open` reads the headers and footers.
 //! 2. `survey` scans the segments without a footer, verifying every checksum. Then `decide` says which entries survive
@@ -118,7 +119,7 @@ pub struct Recovery {
     /// A snapshot from another replica, which replaces everything on disk.
     snapshot: Option<Box<LaneSnapshot>>,
     job: LogJob<Outcome>,
-    /// Empty until the first job has returned it.
+    /// Empty until the first job has returned the survey.
     survey: Survey,
     replay: LogReplay,
     /// The segments that have been replayed. The length of this list is the index of the next one.

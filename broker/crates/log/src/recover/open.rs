@@ -23,8 +23,8 @@ impl Survey {
         self.report.segments = sequences.len() as u64;
 
         // If the log has existed here before (`must_exist`) but has neither segments nor a manifest, both were lost. A
-        // replica writes its manifest before its first segment, so for a replica, a manifest that lists no segment is
-        // treated as missing.
+        // replica writes its manifest before its first segment. So if a replica's manifest lists no segment, the
+        // manifest is treated as missing.
         let lists_nothing = if config.replicated {
             self.manifest.newest_sequence().is_none()
         } else {
@@ -133,9 +133,9 @@ impl Survey {
         // terabyte of data would take half a gigabyte. Readers reload them when needed.
         index.index_entries = Vec::new();
 
-        // `states` has the offsets of all partitions when the footer was written. If the cleaner rewrote the segment
-        // while the lane still had a single replica, those offsets reflect entries in later segments. A replica may
-        // have to truncate those entries, so it ignores `states`.
+        // `states` holds the offsets that all partitions had when the footer was written. If the cleaner rewrote the
+        // segment while the lane still had a single replica, those offsets reflect entries in later segments. A replica
+        // may have to truncate those entries, so it ignores `states`.
         let is_rewritten = segment.header.is_some_and(|header| header.replaces_through.is_some());
         if is_rewritten && config.replicated {
             index.states = Vec::new();

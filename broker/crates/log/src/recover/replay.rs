@@ -21,9 +21,9 @@ impl Recovery {
             let needs_scan = match &segment.index {
                 Some(index) => {
                     self.replay.on_index(cx.partitions, index);
-                    // A segment with a footer is still scanned in two cases: if it has entries that the shard replays
-                    // (`replay_end > 0`), or if no later segment has a checkpoint, so that the producer state must come
-                    // from this segment's entries.
+                    // A segment with a footer is still scanned in two cases. Either it has entries that the shard
+                    // replays (`replay_end > 0`), or no later segment has a checkpoint. In the second case, the
+                    // producer state must come from this segment's entries.
                     let checkpoint = self.survey.decision.checkpoint;
                     index.replay_end > 0 || checkpoint.is_none_or(|segment| segment <= at)
                 }
@@ -42,8 +42,8 @@ impl Recovery {
         cx.partitions.offset_floor = self.replay.offset_floor();
 
         // The unreadable entries may have held batches that are now missing from the producer table, so a retry of such
-        // a batch would look new. Reset the table and record the loss, so that the producer is told that the outcome is
-        // unknown.
+        // a batch would look new. Reset the table and record the loss, so that a retrying producer learns that the
+        // outcome is unknown.
         let has_lost = !cx.common.config.replicated && self.survey.decision.entries_corrupt > 0;
         if has_lost || self.replay.has_missed() {
             let now = self.replay.time_last().max(cx.io.now.wall.0);
@@ -81,9 +81,9 @@ impl Recovery {
         let segment = &self.survey.segments[at];
         self.survey.warn_of_bad_blocks(&cx.common.config, segment.sequence, part);
 
-        // The decision on which entries survive assumed that all other blocks are readable, so a new bad block fails
-        // the recovery. The exception is a segment with a footer and no entries for the shard to replay, since its
-        // footer is enough.
+        // The decision on which entries survive assumed that all other blocks are readable, so recovery fails if it
+        // finds a new bad block. The exception is a segment that has a footer and no entries for the shard to replay,
+        // since its footer is enough.
         let is_needed = segment.index.as_ref().is_none_or(|index| index.replay_end > 0);
         let is_new = |position: &u64| !self.survey.bad_blocks.contains(&(at, *position));
         if is_needed && part.bad_blocks.iter().any(is_new) {
@@ -153,7 +153,7 @@ impl Recovery {
         // Only segments without a footer need an fsync, because a footer is written after its segment is durable.
         let scanned = self.survey.segments.iter().filter(|segment| segment.index.is_none());
         let scanned: Vec<_> = scanned.map(|segment| segment.file).collect();
-        // If the log is going to refuse to start, leave the files under their names for the operator to inspect.
+        // If the log is going to refuse to start, do not rename the files, so that the operator can inspect them.
         let mut unusable = std::mem::take(&mut self.survey.unusable);
         unusable.retain(|_| !cx.common.config.refuses_lost_files());
         if scanned.is_empty() && unusable.is_empty() {
@@ -214,7 +214,7 @@ impl Recovery {
         self.survey.report.writable = true;
 
         // An earlier truncation may have dropped acknowledged entries, and the last segment's header records how far
-        // they reached. That bound stays in force until the log has grown past it.
+        // those entries reached. That bound stays in force until the log has grown past it.
         let header = self.survey.segments.last().and_then(|last| last.header);
         let unreplaced = header.and_then(|header| header.unreplaced);
         let unreadable =

@@ -1,10 +1,10 @@
 //! Scans a segment from the first block to the last, in pieces of any size, and reports all write groups and entries.
 //! The bytes may be arbitrary: each step advances by at least one block or entry.
 //!
-//! At a block boundary, the scanner looks for a write group header with this segment's nonce and the header's own
-//! position. If there is none, it tries the next block, because intact write groups may follow a torn one after a power
-//! failure. A block may hold arbitrary record contents, including a forged header. So a write group is recognized only
-//! by the nonce, which no client knows (I34).
+//! At a block boundary, the scanner looks for a write group header that contains this segment's nonce and the current
+//! file position. If there is none, it tries the next block, because a power failure can leave a torn write group that
+//! is followed by intact ones. A block may hold arbitrary record contents, including a forged header. So a write group
+//! is recognized only by the nonce, which no client knows (I34).
 //!
 //! The scanner is in one of three states: between write groups (`seek`), before an entry's header (`in_write_group`),
 //! or inside its body (`in_body`). Each of these functions returns false if it needs the next piece.
@@ -52,8 +52,8 @@ pub struct ScannedWriteGroup {
     /// Epoch of the last entry. If `bound` is false, the later entry headers are not trusted, and this equals
     /// `epoch_first`.
     pub epoch_last: u64,
-    /// Number of entries without a readable header. All entries from the first damaged header to the end of the write
-    /// group count.
+    /// Number of entries without a readable header. This includes all entries from the first damaged header to the end
+    /// of the write group.
     pub lost: u64,
     /// Number of entries with a damaged body.
     pub damaged: u64,
@@ -69,8 +69,9 @@ impl ScannedWriteGroup {
         self.bound && self.lost == 0 && self.damaged == 0
     }
 
-    /// Whether all entry headers are well-formed, but do not match the write group header's digest. Some of those
-    /// headers are then leftover record contents from an earlier use of the file, and there is no way to tell which.
+    /// Whether the entry headers are all well-formed but fail the digest check in the write group header. If so, some
+    /// of those headers are really leftover record contents from an earlier use of the file, and there is no way to
+    /// tell which ones.
     pub fn has_foreign_entries(&self) -> bool {
         self.header.is_some() && self.lost == 0 && !self.bound
     }
@@ -292,7 +293,7 @@ impl SegmentScanner {
         let is_over = match current.header {
             Some(header) => current.entries == u64::from(header.entry_count),
             // Without a header, the write group's length is unknown. Stop at the next block boundary, because the group
-            // may end there and be followed by old record contents.
+            // may end there, and the bytes after it may be old record contents.
             None => self.position.is_multiple_of(BLOCK),
         };
         if is_over {

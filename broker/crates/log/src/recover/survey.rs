@@ -22,7 +22,7 @@ pub(super) struct Survey {
     pub segments: Vec<FoundSegment>,
     /// Obsolete segments: those before the start of the log, and those that the cleaner has replaced.
     pub voided: Vec<FoundSegment>,
-    /// Files with the name of a segment, but without a header of this log.
+    /// Files that are named like a segment but have no header that belongs to this log.
     pub unusable: Vec<FoundSegment>,
     pub lost_file: Option<LostFile>,
     /// The segment and position of each block that the scans could not read. These blocks are treated as zeros.
@@ -30,8 +30,8 @@ pub(super) struct Survey {
 
     /// All readable write groups, ordered by segment and position.
     pub write_groups: Vec<Found>,
-    /// For each segment, the LSN from which its entries are truncated, by a later segment or by the requested start
-    /// position.
+    /// For each segment, the LSN from which its entries are truncated. The truncation comes from a later segment or
+    /// from the requested start position.
     pub void_from: Vec<Lsn>,
     /// Like `void_from`, but ignoring the requested start position.
     pub superseded_from: Vec<Lsn>,
@@ -56,8 +56,8 @@ impl Survey {
     ) {
         self.find_missing_files();
 
-        // The log starts with the last segment that starts from a snapshot. If this recovery itself starts from a
-        // snapshot, all segments are invalid.
+        // If any segments start from a snapshot, the log begins with the last of them. If this recovery itself starts
+        // from a snapshot, all segments are invalid.
         let is_first =
             |segment: &FoundSegment| segment.header.is_some_and(|header| header.is_from_snapshot);
         let voided = match is_from_snapshot {

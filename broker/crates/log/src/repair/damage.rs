@@ -26,7 +26,8 @@ pub struct Damage {
     /// The repair in progress, which covers one segment.
     repair: Option<Box<Repair>>,
     scrub: Scrub,
-    /// A corrupt entry that can only be repaired by rewriting its segment, and when it started waiting for the cleaner.
+    /// A corrupt entry that can only be repaired by rewriting its segment, and the time since which it has been waiting
+    /// for the cleaner.
     needs_rewrite: Option<(Lsn, Monotonic)>,
     /// Whether the log is running, so that its cleaner can take over a repair.
     has_cleaner: bool,
@@ -51,14 +52,14 @@ enum MissingRangeState {
 }
 
 impl Damage {
-    /// Called when recovery has finished. `scrub_position` is how far the scrub pass had progressed, according to the
-    /// manifest.
+    /// Called when recovery has finished. `scrub_position` is the scrub's position as recorded in the manifest.
     pub fn on_recovered(&mut self, missing: Option<MissingRange>, scrub_position: Option<Lsn>) {
         self.scrub.resume_at(scrub_position);
         self.missing_range = missing.map_or(MissingRangeState::None, MissingRangeState::Missing);
     }
 
-    /// Whether the log is missing entries that a repair may restore, or has already restored for the next recovery.
+    /// Whether the log has a missing range. Either a repair may still restore those entries, or it has restored them on
+    /// disk and the next recovery will find them.
     pub fn has_missing_range(&self) -> bool {
         self.missing_range != MissingRangeState::None
     }
@@ -116,7 +117,7 @@ impl Damage {
     }
 
     /// Called when a single-partition read has hit damage in this segment. Searches the segment for the corrupt entry,
-    /// because another replica may have an intact version of that entry.
+    /// so that an intact version can be fetched from another replica.
     pub fn locate(&mut self, common: &Common, segments: &Segments, tail: &Tail, sequence: u64) {
         let active = segments.active().filter(|active| active.sequence == sequence);
         let (first, end) = match (segments.find_sealed(sequence), active) {
@@ -240,8 +241,8 @@ impl Damage {
         self.keep_repair(cx, tail, repair);
     }
 
-    /// Lets `change` continue a repair that is waiting for a missing entry. Returns `None` if there is no such repair
-    /// or the log may no longer write.
+    /// If a repair is waiting for a missing entry, calls `change` to continue that repair. Returns `None` if there is
+    /// no such repair or the log may no longer write.
     pub fn continue_repair<T>(
         &mut self,
         cx: &mut RepairContext<'_, '_>,

@@ -17,7 +17,8 @@ pub struct DamageFinder {
     /// The LSN after the last entry that the segment should hold. Those entries end at `end_position` in the file.
     end: Lsn,
     end_position: u64,
-    /// The file position after the last intact write group, and the number of the next one.
+    /// The file position after the last intact write group. The next field is the number of the write group that should
+    /// follow.
     position: u64,
     number: u64,
     /// Epochs of the entries before and after the missing ones.
@@ -70,7 +71,7 @@ impl DamageFinder {
             self.next = self.end;
             return;
         }
-        // Ignore a write group that is stale, or that has no header to prove where the group belongs. If entries are
+        // Ignore a write group if it is stale, or if it has no header to prove where it belongs. If entries are
         // missing, a later write group will mark the end of the damaged range.
         if !is_next {
             return;
@@ -78,8 +79,8 @@ impl DamageFinder {
 
         let is_local = write_group.end_lsn == write_group.first_lsn;
         // Skip an intact write group. Also skip a damaged group that has only local entries, because no other replica
-        // could supply them. Skipping a damaged group requires a readable group header, which says where the group
-        // ends.
+        // could supply those entries. Skipping a damaged group requires a readable group header, which says where the
+        // group ends.
         if write_group.is_whole() || is_local && write_group.header.is_some() {
             self.next = write_group.end_lsn;
             self.position = write_group.end_position;
@@ -112,7 +113,8 @@ impl DamageFinder {
         }
     }
 
-    /// Records a range without intact write groups. `behind` is the write group that starts where the range ends.
+    /// Records a range that contains no intact write group. `behind` is the write group that starts where the range
+    /// ends.
     fn miss(&mut self, end: Lsn, end_position: u64, behind: Option<&ScannedWriteGroup>) {
         self.found = Some(DamagedRange {
             lane: self.lane,
@@ -145,7 +147,7 @@ impl DamageFinder {
         Epoch(self.epoch_before)
     }
 
-    /// Continues the search after a rebuilt write group of this size.
+    /// Continues the search just past a rebuilt write group that is `bytes` long.
     pub fn go_on_behind(&mut self, rebuild: &Rebuild, bytes: u64) {
         self.next = rebuild.end();
         self.position = rebuild.position() + bytes;

@@ -22,7 +22,7 @@ use crate::store::part_reader::{Part, SCAN_BYTES, read_part};
 
 /// Largest range that is rebuilt in one go, in bytes.
 const RANGE_BYTES_MAX: u64 = FRAME_BYTES_HARD as u64 + (1 << 20);
-/// Bytes that are searched for readable entries if the end of a segment is missing.
+/// If the end of a segment is missing, this many bytes are searched for readable entries.
 const TAIL_BYTES: u64 = 1 << 20;
 
 impl Repair {
@@ -43,7 +43,7 @@ impl Repair {
         });
     }
 
-    /// Overwrites a range with the start of `slot`, which the disk request takes over.
+    /// Overwrites a range with the first `len` bytes of `slot`. The disk request takes ownership of the slot.
     fn write(&mut self, cx: &mut RepairContext<'_, '_>, position: u64, slot: Slot, len: u32) {
         self.stage = Stage::Writing;
         let file = self.target.file;
@@ -83,7 +83,7 @@ impl Repair {
             return self.rebuild_write_group(cx);
         }
 
-        // Pass each scanned write group to the finder, which detects a group that is damaged or does not continue the
+        // Pass each scanned write group to the finder, which checks whether the group is intact and continues the
         // previous group.
         let finder = &mut self.finder;
         self.scanner.feed(part.position, &part.bytes, &mut |item| {
@@ -117,8 +117,8 @@ impl Repair {
 
         // A repair needs proof that the entries from another replica are the same ones that were here. The digest in an
         // intact write group header is such proof. Without the header, LSN and epoch identify an entry, as in Raft.
-        // That is not enough in a segment's first write group, which holds this replica's own checkpoint, or in a
-        // segment that the cleaner has rewritten.
+        // There are two places where LSN and epoch are not enough: a segment that the cleaner has rewritten, and a
+        // segment's first write group, which holds this replica's own checkpoint.
         let is_provable = has_header
             || epochs.is_some() && position > WRITE_GROUPS_START && !self.target.is_rewritten;
         self.rebuild = Some(Rebuild::new(range, epochs, self.finder.epoch_before()));
@@ -150,8 +150,8 @@ impl Repair {
 
         match rebuild.advance(&source[old.range()], &mut target[..self.new_bytes as usize]) {
             // Recovery found this damage (`is_missing_range`), so the log serves no entry beyond it, not even the ones
-            // repaired so far. Another replica may need the repaired entries for its own repair. So stop here, and
-            // continue after the log has been reopened.
+            // repaired so far. But another replica may need those repaired entries for its own repair. So stop here,
+            // and continue after the log has been reopened.
             Next::EntryMissing { .. }
                 if self.target.is_missing_range && self.counts.rewritten > 0 =>
             {

@@ -12,15 +12,15 @@
 //! [`Log::mark_lost`] if no replica has the entry. In that case its offsets stay reserved, and reads of them fail with
 //! `RangeCorrupt`. A range that cannot be repaired stays as it is ([`LogEvent::Unrepairable`]).
 //!
-//! Once a cleaner has run, the other replicas may no longer have the same bytes. The cleaner then rewrites the segment
-//! with whichever version of the entry they have (`clean/rewrite.rs`).
+//! Once a cleaner has run, the other replicas may no longer have the same bytes. In that case, the local cleaner
+//! rewrites the segment with whichever version of the entry the other replicas have (`clean/rewrite.rs`).
 //!
-//! This is the only place that overwrites blocks with durable bytes. It writes the same bytes again, so it does not
-//! matter which version of a block survives a power cut.
+//! This module is the only one that overwrites blocks that already hold durable bytes. It writes the same bytes again,
+//! so it does not matter which version of a block survives a power cut.
 //!
-//! `damage` tracks the corrupt entries and starts one repair at a time. `scrub` looks for more. `job` drives a repair:
-//! `find` locates each damaged range, and `rebuild` reconstructs its write group, salvaging the intact entries so that
-//! only the others are requested.
+//! `damage` tracks the corrupt entries and starts one repair at a time. `scrub` looks for more corrupt entries. `job`
+//! drives a repair: `find` locates each damaged range, and `rebuild` reconstructs its write group, salvaging the intact
+//! entries so that only the damaged ones have to be requested.
 //!
 //! [`LogEvent::EntryMissing`]: super::LogEvent::EntryMissing
 //! [`LogEvent::Unrepairable`]: super::LogEvent::Unrepairable
@@ -93,7 +93,7 @@ pub enum Outcome {
     Intact,
     /// Some entries were repaired. Others are still missing, and must wait until the log is reopened.
     Partial,
-    /// The entries that are unreadable from this LSN on cannot be repaired.
+    /// The unreadable entries from this LSN on cannot be repaired.
     GivenUp(Lsn),
     /// The repair is no longer needed, because the log is continuing without the entries, is closing, or has failed.
     Abandoned,
@@ -138,7 +138,7 @@ pub struct Repair {
     old: Option<Piece>,
     /// Positions of the blocks that the device cannot read and that have not been rewritten yet.
     bad_blocks: Vec<u64>,
-    /// Whether the log has continued without this repair. The repair ends when its in-flight disk request completes.
+    /// Whether the log has abandoned this repair. The repair ends when its in-flight disk request completes.
     is_abandoned: bool,
     /// Memory for the rebuilt write group.
     new: Option<Slot>,
@@ -197,8 +197,8 @@ impl Repair {
         self.missing_entry
     }
 
-    /// Returns an entry from the write group being rebuilt, which readers cannot reach yet: either the whole entry, or
-    /// only its header if the body is lost.
+    /// Returns an entry from the write group that is being rebuilt. Readers cannot reach that write group yet. If the
+    /// entry's body is lost, only its header is returned.
     pub fn salvaged_entry(
         &self,
         memory: &dyn Memory,
@@ -212,8 +212,8 @@ impl Repair {
         })
     }
 
-    /// Called when the log continues without this repair. The repair ends immediately, or once the in-flight disk
-    /// request that uses its memory completes.
+    /// Called when the log abandons this repair. If an in-flight disk request is using the repair's memory, the repair
+    /// ends when that request completes. Otherwise it ends immediately.
     pub fn abandon(&mut self) {
         self.is_abandoned = true;
         if self.is_waiting() {

@@ -1,12 +1,13 @@
-//! Rebuilds a damaged range of a segment from its readable entries and from entries of other replicas. It works on two
-//! memory buffers and does no I/O.
+//! Rebuilds a damaged range of a segment. The sources are the range's readable entries and entries fetched from other
+//! replicas. It works on two memory buffers and does no I/O.
 //!
 //! ```text
 //! old   │ header │ 41 │ 42 │ ~~ │ 44 │ ~~ │ zeros │        ~~ unreadable
 //! new   │ header │ 41 │ 42 │ 43 │ 44 │ 45 │ zeros │        43 and 45 came from another replica
 //! ```
-//! If the write group's header is readable, the result equals the original, byte for byte, which its digest proves. If
-//! not, the range becomes a single write group, even if there were several.
+//! If the write group's header is readable, the result equals the original, byte for byte, and the header's digest
+//! proves that. If the header is unreadable, the range becomes a single write group, even if it originally held
+//! several.
 //!
 //! The old bytes are read only at positions where an entry is known to begin. Any other position may be inside a
 //! record's value, where a client may have hidden a well-formed entry (I34).
@@ -58,7 +59,7 @@ pub enum Next {
     Wrong,
 }
 
-/// The readable part of an entry that another replica requests.
+/// The readable part of an entry, for another replica that has requested the entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Salvaged<'a> {
     Whole(&'a [u8]),
@@ -71,7 +72,7 @@ pub struct Rebuild {
     range: DamagedRange,
     /// Expected epoch of each entry, if known.
     epochs: Option<Epochs>,
-    /// Where the next entry is expected in the old bytes, and where it goes in the new ones.
+    /// Where the next entry is expected in the old bytes. The next field is where that entry goes in the new bytes.
     source: usize,
     target: usize,
     boundary: Boundary,
@@ -84,14 +85,14 @@ pub struct Rebuild {
 /// Whether the read position in the damaged bytes is known to be an entry boundary.
 ///
 /// With an intact write group header, each entry's size gives the position of the next one. Without that header, the
-/// damage may have hidden the end of a write group and its padding. A computed position is then only a guess, until the
-/// header of an entry from another replica matches the bytes at that position.
+/// damage may have hidden the end of a write group and its padding. A computed position is then only a guess, until
+/// another replica supplies an entry whose header matches the bytes at that position.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Boundary {
     /// The previous entry ended here.
     Certain,
-    /// Another replica has supplied the previous entry. If the damaged bytes have the same header where that entry
-    /// should begin, the position after that entry is a confirmed boundary.
+    /// Another replica has supplied the previous entry. If the damaged bytes contain that entry's header at the
+    /// position where the entry should begin, the position after that entry is a confirmed boundary.
     Behind(EntryHeader),
     Unknown,
 }
@@ -206,7 +207,7 @@ impl Rebuild {
     }
 
     /// Called when another replica has only the header of the missing entry. Returns true if the same header is found
-    /// at the guessed position, which confirms the guess. The body can then be read from there, and may be the only
+    /// at the guessed position, which confirms the guess. The body can then be read from there, and it may be the only
     /// intact copy left.
     pub fn locate(&mut self, old: &[u8], header: &EntryHeader) -> bool {
         let is_found = self.boundary == Boundary::Unknown
@@ -234,7 +235,7 @@ impl Rebuild {
     }
 
     /// Whether the write group is known to continue at `at`, where one of its entries ended. Without the group's
-    /// header, any block boundary could be its end.
+    /// header, any block boundary could be the end of the group.
     fn continues_at(&self, at: usize) -> bool {
         self.range.header.is_some() || !at.is_multiple_of(BLOCK_BYTES)
     }
@@ -259,8 +260,8 @@ impl Rebuild {
 
     fn may_be_next(&self, header: &EntryHeader) -> bool {
         let epochs = self.epochs.as_ref();
-        // The entry must have the epoch that the log knows for its LSN. That cannot be checked for a truncated entry,
-        // or for a local one, which concerns only this replica's files and takes no LSN.
+        // The entry must have the epoch that the log knows for its LSN. Truncated entries and local entries cannot be
+        // checked in this way. A local entry concerns only this replica's files and takes no LSN.
         let is_of_epoch = header.is_local()
             || header.lsn >= self.range.void_from
             || epochs.is_none_or(|epochs| epochs.of(header.lsn) == Some(header.epoch));
@@ -439,7 +440,7 @@ impl Rebuild {
         };
 
         let bytes = blocks(self.target as u64);
-        // Rewrites the whole range, including blocks that the device could not read.
+        // The write covers the whole range, including blocks that the device could not read.
         let bytes = if self.range.is_closed { bytes.max(self.range.room) } else { bytes };
         let Some(new) = new.get_mut(..bytes as usize) else { return Next::Wrong };
         new[..WRITE_GROUP_HEADER_BYTES].copy_from_slice(&header.encode());

@@ -9,10 +9,11 @@
 //! written faster than it is scrubbed, and would never return to the old segments of long-lived topics.
 //!
 //! The duration of a pass is the same for all logs on a disk, and each log spreads its reads evenly over that time.
-//! Together they therefore stay within the disk's rate limit without any coordination, even across shards.
+//! Together, the logs therefore stay within the disk's rate limit without any coordination, even across shards.
 //!
-//! The same reads are also used to search for a corrupt entry. A consumer's read only finds out that a segment is
-//! damaged, but a repair needs the LSN. The scrub then interrupts its pass and reads that segment at full speed.
+//! The same reads are also used to search for a corrupt entry. A consumer's read reveals only that a segment is
+//! damaged, but a repair needs the LSN of the corrupt entry. The scrub then interrupts its pass and reads that segment
+//! at full speed.
 
 use std::ops::Range;
 
@@ -27,7 +28,7 @@ use crate::store::segments::Segments;
 pub const SCRUB_READ_BYTES: u32 = 256 << 10;
 /// Minimum pause between two passes.
 const REST: Nanos = Nanos::from_secs(60);
-/// Backoff when too many other reads are waiting for the disk, or after a failed read.
+/// Backoff after a failed read, or when too many other reads are waiting for the disk.
 const BUSY_PAUSE: Nanos = Nanos::from_millis(100);
 /// In a small log, the pause between two reads can last days. The log may grow in the meantime, so the pause is
 /// recomputed at this interval.
@@ -53,8 +54,8 @@ struct CompletedRead {
     at: Monotonic,
     /// Bytes read from the disk. This includes write group padding, which can be many times the size of the entries.
     disk_bytes: u64,
-    /// How many bytes of the log the read verified. This is less than `disk_bytes` if the read ends within an entry,
-    /// which the next read then rereads.
+    /// How many bytes of the log the read verified. This is less than `disk_bytes` if the read ends within an entry.
+    /// The next read then rereads that entry.
     checked_bytes: u64,
 }
 
@@ -92,7 +93,8 @@ impl Scrub {
         }
     }
 
-    /// Called when the last search found a corrupt entry, so that the segment may be searched for more.
+    /// Called when the last search found a corrupt entry, so that the same segment may be searched again for more
+    /// corrupt entries.
     pub fn forget_last_search(&mut self) {
         self.searched = None;
     }
@@ -207,9 +209,9 @@ impl Scrub {
             LaneRead::Ready { end, .. } => end.max(from.next()),
             LaneRead::Unreadable { lsn, .. } => {
                 common.counters.scrub_corrupt_entries += 1;
-                // If the cleaner has rewritten this segment, skip the rest of the segment, which the repair checks
-                // anyway. Such a segment has gap entries, and a corrupt gap would be reported once for each of the many
-                // LSNs that it covers.
+                // If the cleaner has rewritten this segment, skip the rest of it, because the repair checks the whole
+                // segment anyway. A rewritten segment has gap entries, and a corrupt gap would be reported once for
+                // each of the many LSNs that it covers.
                 let rewritten =
                     segments.sealed_with(lsn).filter(|sealed| sealed.replaces_through.is_some());
                 rewritten.map_or(lsn.max(from).next(), |sealed| sealed.end_lsn)
@@ -235,14 +237,15 @@ impl Scrub {
     }
 }
 
-/// The first durable entry of a sealed segment from this LSN on. Earlier segments may have been dropped.
+/// The first durable entry at or after this LSN that is in a sealed segment. Earlier segments may have been dropped.
 fn next_sealed_entry(segments: &Segments, tail: &Tail, from: Lsn) -> Option<Lsn> {
     let mut sealed = segments.sealed_with_entries();
     let sealed = sealed.find(|sealed| sealed.end_lsn.min(tail.durable_end) > from)?;
     Some(sealed.first_lsn.max(from))
 }
 
-/// Estimates these entries' share of their segment's bytes, assuming that all its entries have the same size.
+/// Estimates how many of the segment's bytes these entries occupy, assuming that all entries in the segment have the
+/// same size.
 fn estimate_bytes(segments: &Segments, entries: Range<Lsn>) -> u64 {
     let Some(sealed) = segments.sealed_with(entries.start) else { return 0 };
     let count = entries.end.min(sealed.end_lsn).0 - entries.start.0;

@@ -38,9 +38,9 @@ impl BucketExpiry {
         }
         self.due_at = now.monotonic + access.housekeeping_every;
 
-        // The lane's time differs from the wall clock until a jump of that clock is recorded. The
-        // earlier of the two is used, so that no record looks older than it is. Nothing expires by
-        // age while this broker's clock may be ahead of the others' (`is_clock_confirmed`).
+        // After the wall clock jumps, the lane's time differs from it until the jump is recorded. The earlier of the
+        // two times is used, so that no record looks older than it is. If this broker's clock may be ahead of the other
+        // brokers' clocks (`is_clock_confirmed`), nothing expires by age.
         let time = tail.read_clock(now).min(now.wall.0);
         let is_clock_confirmed = config.is_clock_confirmed;
         let partitions: Vec<Expiring> = partitions.list.iter().filter_map(expiring).collect();
@@ -80,8 +80,8 @@ impl BucketExpiry {
         }
     }
 
-    /// Cancels any search, because it used a partition's previous retention settings. A longer retention must take
-    /// effect immediately.
+    /// Cancels any running search, because the search uses a partition's previous retention settings. A longer
+    /// retention must take effect immediately.
     pub fn on_retention_changed(&mut self) {
         if self.search.is_some() {
             *self = Self::default();
@@ -89,8 +89,8 @@ impl BucketExpiry {
     }
 }
 
-/// Returns the input for the search in one partition, or `None` if the partition has no retention or no live records
-/// below its local start offset.
+/// Returns the input for the search in one partition. Returns `None` if the partition has no retention limit, or if
+/// none of its live records are below its local start offset.
 fn expiring(partition: &Partition) -> Option<Expiring> {
     let retention = partition.retention.filter(|_| partition.has_evicted())?;
 

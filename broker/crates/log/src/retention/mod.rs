@@ -29,8 +29,8 @@ use crate::step::{Common, Io, Purpose};
 use crate::store::segment::IndexLocation;
 use crate::store::segments::Segments;
 
-/// Maximum number of footers that the search reads before its results are appended as a log start entry. This lets the
-/// cleaner reclaim space while a long search is still running.
+/// Maximum number of footers that the search reads before its results are appended as a log start entry. The limit lets
+/// the cleaner reclaim space while a long search is still running.
 const FOOTERS_PER_ENTRY: usize = 16;
 
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ pub struct Retainer {
     footers_read: usize,
 }
 
-/// The segment footer that the search is currently using to find the expired records in a sealed segment.
+/// The footer of a sealed segment, while the search is using it to find that segment's expired records.
 #[derive(Debug, Default)]
 enum Footer {
     #[default]
@@ -88,8 +88,8 @@ impl Retainer {
         wanted.max(partition.log_start).max(partition.log_start_announced)
     }
 
-    /// Returns the log start offsets to append now. Returns `None` while the previous log start entry is uncommitted,
-    /// or while the search is using a footer.
+    /// Returns the log start offsets to append now. Returns `None` if the search is using a footer, or if the previous
+    /// log start entry is not committed yet.
     pub fn due(&self, pending: &PendingStarts) -> Option<LogStarts> {
         let is_ready = !pending.has_log_starts() && matches!(self.footer, Footer::None);
         let starts = self.wanted.iter().map(|(partition, start)| (*partition, *start));
@@ -110,7 +110,8 @@ impl Retainer {
         matches!(self.footer, Footer::Reading { sequence, .. } if sequence == segment)
     }
 
-    /// Finds the expired records. If this issues a footer read, it is called again when the read completes.
+    /// Finds the expired records. If this function issues a footer read, the function is called again when the read
+    /// completes.
     pub fn find_expired(
         &mut self,
         common: &mut Common,
@@ -147,8 +148,8 @@ impl Retainer {
             let len = blocks(trailer.index_bytes()) as u32;
             let file = sealed.file;
             let slot = io.memory.allocate(len as usize);
-            // `due` holds back the wanted log start offsets while a footer is in use. So a footer read counts against
-            // the limit only if there are such offsets, because only then does the read delay anything.
+            // `due` holds back the wanted log start offsets while a footer is in use. If there are no such offsets, a
+            // footer read delays nothing, so it does not count against the limit.
             self.footers_read += usize::from(self.has_wanted());
             self.footer = Footer::Reading { sequence: needed, slot };
             common.request(io, Purpose::Retention, DiskRequest::Read { file, position, slot, len });
@@ -211,9 +212,9 @@ impl Retainer {
         time: LaneTime<'_>,
     ) -> Option<u64> {
         let cutoff = time.now.saturating_sub_unsigned(age_ms);
-        // Records are allowed to outlive their retention time by 10 %, but by at least 5 s and at most a minute. Use
-        // part of that slack (a third of whatever exceeds 5 s) to delay the search, so that each log start entry covers
-        // more records. If `oldest_time` is `None`, the comparison fails and the search runs.
+        // Records are allowed to outlive their retention time by some slack: 10 % of that time, clamped to between 5 s
+        // and a minute. Use part of that slack (a third of whatever exceeds 5 s) to delay the search, so that each log
+        // start entry covers more records. If `oldest_time` is `None`, the comparison fails and the search runs.
         let delay_ms = (age_ms / 10).min(60_000).saturating_sub(5_000) / 3;
         if partition.expiry.oldest_time >= Some(cutoff.saturating_sub_unsigned(delay_ms)) {
             return None;

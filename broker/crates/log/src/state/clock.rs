@@ -1,4 +1,4 @@
-//! A lane's clock: assigns append times, and computes the age of entries even if a clock was wrong.
+//! A lane's clock. It assigns append times, and can compute the age of entries even if a wall clock was wrong.
 //!
 //! The leader stamps entries with its wall clock. When that clock jumps, the leader first records the jump as a
 //! [`ClockStep`] in a lane checkpoint. Between two clock steps, append times never decrease. The recorded steps keep
@@ -19,12 +19,13 @@ use corelog_protocol::ids::Lsn;
 
 use crate::format::housekeeping::ClockStep;
 
-/// Largest difference between the wall clock and the expected time that counts as drift rather than a jump, in ms.
+/// If the wall clock differs from the expected time by at most this many ms, the difference counts as drift rather than
+/// a jump.
 const DRIFT_MS_MAX: u64 = 2_000;
-/// A leader appends at least one entry within this interval, in ms.
+/// A leader never goes longer than this many ms without appending an entry.
 pub const IDLE_MS_MAX: i64 = 24 * 3_600_000;
-/// Longest pause that counts as downtime, in ms. After a restart, a leader cannot tell whether it was down or its clock
-/// is ahead, so it treats any longer pause as a clock jump.
+/// Longest pause that counts as downtime, in ms. After a restart, a leader cannot tell whether it was down for a long
+/// time or whether its clock is ahead, so it treats any longer pause as a clock jump.
 const DOWNTIME_MS_MAX: i64 = 7 * IDLE_MS_MAX;
 const STEPS_MAX: usize = 64;
 
@@ -75,7 +76,7 @@ fn monotonic_ms(now: Now) -> i64 {
     (now.monotonic.0 / 1_000_000) as i64
 }
 
-/// Adds the latest clock step. If there are then too many steps, merges the oldest two in a way that makes no entry
+/// Adds the latest clock step. If there are then too many steps, merges the oldest two. The merge never makes an entry
 /// appear older.
 pub fn push_step(steps: &mut Vec<ClockStep>, step: ClockStep) {
     if steps.len() >= STEPS_MAX {
@@ -110,9 +111,9 @@ pub fn corrected_time(steps: &[ClockStep], lsn: Lsn, append_time: i64, now: i64)
 /// Returns an upper bound on the [`corrected_time`] of the entries in `lsns`, given that their latest append time is
 /// `time_max`.
 ///
-/// The correction depends on which clock steps follow the entry with that time, but the entry's LSN is unknown. So this
-/// tries each possible position between the steps and takes the latest result, ignoring positions that would put the
-/// entry in the future.
+/// The correction depends on which clock steps come after the entry that was appended at `time_max`, but that entry's
+/// LSN is unknown. So this function tries each possible position between the steps and takes the latest result,
+/// ignoring positions that would put the entry in the future.
 pub fn corrected_time_max(steps: &[ClockStep], lsns: Range<Lsn>, time_max: i64, now: i64) -> i64 {
     let time_at = |lsn| corrected_time(steps, lsn, time_max, now);
     let within = steps.iter().map(|step| Lsn(step.lsn)).filter(|lsn| lsns.contains(lsn));

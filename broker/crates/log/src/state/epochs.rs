@@ -38,7 +38,7 @@ impl Epochs {
         }
     }
 
-    /// Position of the log if it ended at this LSN.
+    /// The position that the log would have if it ended at this LSN.
     pub fn position_at(&self, end: Lsn) -> Position {
         let began = self.list.partition_point(|(_, first)| *first < end);
         let epoch = began.checked_sub(1).map_or(Epoch(0), |at| self.list[at].0);

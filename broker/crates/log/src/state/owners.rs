@@ -1,4 +1,4 @@
-//! [`Owners`] counts the items in one of a lane's tables by account and by tenant.
+//! [`Owners`] counts how many items each account and each tenant holds in one of a lane's tables.
 //!
 //! An item's owner is the account whose write created it. The counts are derived from the log alone, so they are the
 //! same on all replicas, even after a restart.
@@ -73,8 +73,8 @@ impl Owners {
     pub fn displaced_by(&self, writer: &Account) -> Account {
         let own_tenant = writer.tenant();
         let tenant = much_larger(self.tenants.iter(), self.held_by_tenant(&own_tenant));
-        // If another tenant is much larger, that tenant's largest account must lose the item, so compare that account
-        // against a count of 0. Otherwise, compare the writer with the other accounts of its own tenant.
+        // If another tenant is much larger, that tenant's largest account must lose the item, so treat the writer's own
+        // count as 0. Otherwise, compare the writer with the other accounts of its own tenant.
         let own_count = if tenant.is_some() { 0 } else { self.held_by(writer) };
 
         // A user has only one account, so that account loses the item. An address can have several accounts, one per

@@ -41,7 +41,7 @@ pub struct ActivePart {
     pub list_start: u32,
     pub index_entries: u32,
     pub bytes_since_index_entry: u64,
-    /// Append time of the batch at the latest index entry.
+    /// Append time of the batch that the latest index entry points to.
     pub index_entry_time: i64,
 }
 
@@ -68,7 +68,7 @@ pub struct Expiry {
     pub bytes: u64,
     /// The value of [`Partition::expired_end`] when `bytes` was last computed.
     pub counted_end: u64,
-    /// No segment below this sequence has live batches of the partition.
+    /// All of the partition's live batches are in segments with this sequence number or a higher one.
     pub first_sequence: u64,
     /// Time of the oldest live batches, in ms since the Unix epoch. `None` if it has not been looked up.
     pub oldest_time: Option<i64>,
@@ -176,7 +176,7 @@ impl Partition {
     }
 
     /// Estimates the expired bytes in a run of batches that covers `offsets` and has a total size of `bytes`. The
-    /// result is exact if none or all of the batches have expired.
+    /// result is exact unless only some of the batches have expired.
     pub fn expired_share(&self, offsets: Range<u64>, bytes: u64) -> u64 {
         let expired = self.expired_end().min(offsets.end).saturating_sub(offsets.start);
         (u128::from(bytes) * u128::from(expired)
@@ -307,7 +307,8 @@ impl Partitions {
             partition: partition.id.0,
             deleted: u32::from(partition.deleted),
             // Include the announced log start, even if it is uncommitted. The announcing entry precedes this snapshot,
-            // so a recovery that starts from the snapshot would otherwise miss the new log start.
+            // so a recovery that starts from the snapshot never reads that entry, and would otherwise miss the new log
+            // start.
             log_start: partition.log_start.max(partition.log_start_announced).0,
             next_offset: partition.next_offset.0,
         };

@@ -29,7 +29,7 @@ pub struct Uncommitted {
 
 #[derive(Debug, Default)]
 pub struct ReplicaState {
-    /// Whether this log appended the current epoch's start entry itself, rather than copying it from a leader. In a
+    /// Whether this log created the current epoch's start entry, rather than copying the entry from a leader. In a
     /// replicated lane, this means that the replica is the leader and accepts appends.
     is_leading: bool,
     /// Whether the leader's log must not grow at the moment, for example during a leadership transfer.
@@ -46,7 +46,7 @@ pub struct ReplicaState {
     /// End of the log when recovery finished. Entries below it are not necessarily committed, so they may still be
     /// truncated.
     recovered_end: Lsn,
-    /// LSN of a committed lane checkpoint that this follower has learned of, but had no disk space to copy.
+    /// LSN of a committed lane checkpoint that this follower knows about but could not copy, because its disk was full.
     adopted_end: Lsn,
     /// High watermarks that take effect when their entry is committed, in LSN order.
     uncommitted: VecDeque<Uncommitted>,
@@ -110,7 +110,7 @@ impl ReplicaState {
         self.are_own_appends_held = are_held;
     }
 
-    /// Whether the log may append entries on its own initiative, namely log starts and lane checkpoints.
+    /// Whether the log may append entries on its own initiative. Those entries are log starts and lane checkpoints.
     pub fn may_decide(&self) -> bool {
         self.is_leading && !self.are_own_appends_held
     }

@@ -1,6 +1,6 @@
 //! Rebuilds a follower's log from a snapshot when the leader has already dropped the entries that the follower needs
 //! next. The snapshot is the checkpoint at the beginning of the leader's oldest segment. It replaces all earlier
-//! entries, which are committed.
+//! entries, and all of those entries are committed.
 //!
 //! The follower discards its whole log to install the snapshot. The switch is a single durable write: the header of the
 //! new log's first segment. Until that header is durable, the old log is unchanged; afterwards, the old log is ignored

@@ -72,7 +72,7 @@ impl PendingStarts {
     }
 
     /// Adopts the local starts from the latest lane checkpoint, whose entry is at `lsn`. Reads below the new local
-    /// starts go to the bucket immediately, which is safe because the root that the checkpoint refers to is already
+    /// starts go to the bucket immediately, which is safe because the checkpoint refers to a root that is already
     /// uploaded. The cleaner does not remove the local data until the checkpoint is committed.
     pub fn announce_local_starts(&mut self, partitions: &mut Partitions, tail: &Tail, lsn: Lsn) {
         let Some(image) = &tail.housekeeping.tier else { return };
@@ -112,8 +112,8 @@ impl PendingStarts {
     }
 }
 
-/// Encodes the leader's committed log starts and local starts. They are sent to a follower whose disk is too full to
-/// copy the entries that announced them.
+/// Encodes the leader's committed log starts and local starts. The leader sends them to a follower that has no disk
+/// space for the entries that announced them.
 pub fn encode_committed(partitions: &Partitions, has_bucket: bool) -> Vec<u8> {
     let encode = |start_of: fn(&Partition) -> Offset| {
         let starts = partitions.existing().map(|partition| (partition.id, start_of(partition)));

@@ -17,7 +17,7 @@ use super::nonces::SegmentNonces;
 /// Why a disk request was issued. Determines which part of the log handles its completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// The write of the write group with this number.
+    /// Writes the write group that has this number.
     WriteGroupWrite(u64),
     /// The fsync with this number, which comes from
     /// [`Pipeline::next_flush`](crate::write::flush::Pipeline::next_flush).
@@ -69,7 +69,7 @@ pub struct Common {
     /// Disk requests in flight. There are few, so a list is enough.
     requests: Vec<InFlight>,
     /// The log's open files. They are tracked here, based on the disk requests, so that shutdown can also close the
-    /// files of a task that it has interrupted.
+    /// files of an interrupted task.
     open_files: BTreeSet<FileId>,
     random: Random,
 }

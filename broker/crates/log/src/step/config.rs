@@ -17,7 +17,7 @@ use super::settings::LogSettings;
 /// A partition's retention limits, by time and by size. The size limit may be exceeded by up to one segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Retention {
-    /// Time since the append after which an entry expires, in ms. If `None`, entries never expire by age.
+    /// How long after its append an entry expires, in ms. If `None`, entries never expire by age.
     pub age_ms: Option<u64>,
     /// Stored bytes to keep for the partition. `None` means no limit.
     pub bytes: Option<u64>,
@@ -29,7 +29,7 @@ pub struct Compaction {
     /// A record is not eligible for compaction until it is this old.
     pub lag_ms_min: u64,
     /// A superseded record is removed from the disk within about this time. If `None`, superseded records are removed
-    /// only once that would free enough space.
+    /// only when their removal would free enough space.
     pub lag_ms_max: Option<u64>,
     /// How long a tombstone is kept after the values before it have been removed from all replicas.
     pub tombstone_ms: u64,
@@ -37,7 +37,7 @@ pub struct Compaction {
     /// fraction of the partition is new.
     pub dirty_permille_min: u16,
     /// The topic's `segment.ms`, which is applied in multiples of 30 s. Once per such period, the partition is
-    /// rewritten if its superseded fraction has reached the dirty ratio.
+    /// rewritten if the fraction of superseded data has reached the dirty ratio.
     pub rewrite_every_ms: Option<u64>,
 }
 
@@ -56,8 +56,8 @@ pub enum Thinning {
 /// Where the records of a partition are kept, if the cluster has a bucket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Tiering {
-    /// The records are kept on the disks and in the backup. This is used for partitions from which the cleaner removes
-    /// records, and for partitions that hold state.
+    /// The records are kept on the disks and in the backup. Used for partitions that hold state, and for those from
+    /// which the cleaner removes records.
     #[default]
     Backup,
     /// The records are kept on the disks and in the remote log.
@@ -78,8 +78,8 @@ pub struct BucketAccess {
     pub may_evict: bool,
     /// Whether a lane checkpoint may list the times of evicted batches. True once all brokers can read that format.
     pub may_list_times: bool,
-    /// Whether roots may be repaired. True once all brokers can read the root and lane checkpoint formats that a repair
-    /// relies on.
+    /// Whether roots may be repaired. A repair relies on certain formats for roots and lane checkpoints, so this is
+    /// true only once all brokers can read those formats.
     pub may_repair: bool,
     pub repair: Option<Arc<RepairRequest>>,
     /// Local retention for partitions that do not set their own, in ms.
@@ -121,18 +121,18 @@ pub struct LogConfig {
     /// Whether this log is one of several replicas of its lane (see `wiring/replica.rs`). False for a single-replica
     /// lane.
     pub replicated: bool,
-    /// Whether to continue without the entries in missing or outdated files. If false, a single-replica lane with such
-    /// files refuses to start.
+    /// Whether to continue without the entries of files that are missing or outdated. If false, a single-replica lane
+    /// with such files refuses to start.
     pub accepts_lost_files: bool,
-    /// Whether the log has run here before. If so, a missing manifest and missing segments mean that both were lost,
-    /// not that the log is new.
+    /// Whether the log has run here before. If it has, and the manifest and the segments are missing, then they were
+    /// lost and the log is not new.
     pub must_exist: bool,
     /// False while the wall clock may be ahead of the other brokers' clocks. Time-based retention and compaction by key
     /// are paused meanwhile.
     pub is_clock_confirmed: bool,
     /// The log's access to the bucket, or `None` if the cluster has no bucket.
     pub bucket: Option<BucketAccess>,
-    /// The owner encoded in the ids of this log's disk requests ([`crate::OpIds`]). Unique among a shard's logs.
+    /// The owner that is encoded in this log's disk request ids ([`crate::OpIds`]). Unique among a shard's logs.
     pub owner: u16,
     /// Full size of a segment file, in bytes.
     pub segment_bytes: u64,
@@ -149,8 +149,8 @@ pub struct LogConfig {
     /// While n write groups are in flight, the open write group is written only once it has accumulated n times this
     /// many bytes.
     pub gather_bytes: usize,
-    /// A write group that no client is waiting for is written once it has accumulated this many bytes, or after
-    /// `linger`.
+    /// If no client is waiting for a write group, the group is written once it has accumulated this many bytes, or
+    /// after `linger`.
     pub linger_bytes: usize,
     pub linger: Nanos,
     /// Capacity of the producer table, which has one entry per producer and partition. When this replica becomes the
@@ -158,9 +158,9 @@ pub struct LogConfig {
     pub producers_max: usize,
     /// How long a producer is remembered after its last batch, in ms.
     pub producer_idle_ms_max: i64,
-    /// Number of uncommitted entries at which a leader stops accepting appends.
+    /// A leader stops accepting appends when this many entries are uncommitted.
     pub uncommitted_max: usize,
-    /// Size of the transaction table, in items, at which a leader rejects new transactions. From half this size on,
+    /// A leader rejects new transactions when the transaction table holds this many items. Once the table is half full,
     /// aborted records are purged.
     pub transaction_items_max: usize,
     /// If there has been no append for this long, the log writes a padding write group, which records that the last
@@ -192,8 +192,8 @@ pub struct LogConfig {
     /// Memory for the keys of a partition that is being compacted, in bytes.
     pub key_table_bytes: usize,
     /// The active segment is zero-filled only while the average write group is smaller than this. With larger write
-    /// groups, the zeros would double the bytes that each fsync writes to the medium, which costs more than converting
-    /// a reserved extent.
+    /// groups, the zeros would double the bytes that each fsync writes to the medium, and that costs more than
+    /// converting a reserved extent.
     pub fill_write_group_bytes_max: usize,
 }
 
@@ -274,14 +274,14 @@ impl LogConfig {
         Nanos(self.retention_every.0 * count)
     }
 
-    /// Whether lost files prevent the log from starting. In a replicated lane, the replica gets the entries from its
-    /// leader instead.
+    /// Whether lost files prevent the log from starting. A replica of a replicated lane starts anyway, and fetches the
+    /// lost entries from its leader.
     pub(crate) fn refuses_lost_files(&self) -> bool {
         !self.replicated && !self.accepts_lost_files
     }
 
-    /// Whether the log stores topic data. Returns false for the metadata lane, whose owner decides when entries may be
-    /// deleted.
+    /// Whether the log stores topic data. Returns false for the metadata lane, where the log's owner decides when
+    /// entries may be deleted.
     pub(crate) fn has_topics(&self) -> bool {
         self.lane != LaneId::METADATA
     }
@@ -304,5 +304,5 @@ impl LogConfig {
 }
 
 /// Bytes that a segment needs in addition to its largest body: two blocks for the segment header, one for the write
-/// group and entry headers, one for a checkpoint, and two for a footer.
+/// group header and entry header, one for a checkpoint, and two for a footer.
 const SEGMENT_OVERHEAD_BYTES: u64 = 6 * BLOCK_BYTES as u64;

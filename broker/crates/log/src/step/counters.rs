@@ -60,7 +60,7 @@ counters! {
     appends_busy,
     reads_cached,
     reads_cold,
-    /// Partition fetches served from batches that had been loaded on demand or by read-ahead.
+    /// Partition fetches that were served from loaded batches, whether loaded on demand or by read-ahead.
     reads_ahead_served,
     /// Follower reads served from a write group that was still open.
     reads_open_commit,
@@ -72,7 +72,7 @@ counters! {
     reads_corrupt,
     /// Bytes that the scrub has read from the disk. `reads_cold` and `reads_cold_bytes` exclude these reads.
     scrub_bytes,
-    /// Passes over all sealed segments that the scrub has completed.
+    /// Completed scrub passes. A pass covers all sealed segments.
     scrub_passes,
     /// Corrupt entries that the scrub has found.
     scrub_corrupt_entries,
@@ -89,15 +89,16 @@ counters! {
     /// Rewrites that were abandoned because of a lack of space, a corrupt entry, or a pause.
     cleanings_discarded,
     bytes_rewritten,
-    /// Bytes written to segments that were dropped or replaced, minus the bytes of their replacements. Space that was
-    /// only allocated does not count.
+    /// Bytes that had been written to segments that are now dropped or replaced, minus the bytes in the replacement
+    /// segments. Space that was allocated but never written does not count.
     bytes_reclaimed,
     records_compacted,
     /// Gaps that a follower received in place of entries.
     gaps_copied,
     /// Wall clock jumps that a leader has recorded.
     clock_steps,
-    /// Uploads whose root a leader has recorded in a lane checkpoint. `uploads_failed` counts the abandoned ones.
+    /// Uploads that a leader has completed by recording their root in a lane checkpoint. `uploads_failed` counts the
+    /// abandoned uploads.
     uploads,
     uploads_failed,
     /// Partition reads served from the bucket.

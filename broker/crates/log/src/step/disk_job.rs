@@ -1,7 +1,7 @@
-//! Runs a sequence of disk requests that is written as an `async` function.
+//! Runs a job: an `async` function that issues a sequence of disk requests.
 //!
-//! There is no runtime. The job's owner polls the future once when it starts, and once for each completed request, all
-//! within the shard's step. A job is therefore as deterministic as a hand-written state machine.
+//! There is no runtime. The job's owner polls the future once when the job starts, and once for each completed request,
+//! all within the shard's step. A job is therefore as deterministic as a hand-written state machine.
 //!
 //! A future cannot borrow the log or the memory pool across steps, so a job owns its inputs and copies the bytes that
 //! it reads and writes. That suits background work.
@@ -33,7 +33,7 @@ pub struct Disk {
 #[derive(Debug, Default)]
 struct Mailbox {
     call: Option<Call>,
-    /// The result of the call, with the bytes if it was a read.
+    /// The result of the call. For a read, this includes the bytes.
     reply: Option<(DiskDone, Vec<u8>)>,
     /// The shard's id counter, which the job borrows while it is polled.
     ops: OpIds,

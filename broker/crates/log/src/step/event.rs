@@ -7,7 +7,7 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
 
 use super::producer_info::ProducerInfo;
 
-/// The body of an entry to append. Its first 4 bytes are the CRC32C of the rest, regardless of the entry's kind.
+/// The body of an entry to append. The body's first 4 bytes are the CRC32C of the rest, regardless of the entry's kind.
 #[derive(Clone, Copy, Debug)]
 pub enum Body<'a> {
     /// The body is in a pool slot. It is copied only once, from the slot into the open write group.
@@ -38,7 +38,7 @@ pub struct NewEntry<'a> {
     /// Producer id, epoch and sequence of a batch. The caller must already have called
     /// [`crate::Producers::deduplicate`].
     pub producer: Option<ProducerInfo>,
-    /// Whether a client is waiting for the entry to become durable. A write group without such an entry is held back
+    /// Whether a client is waiting for the entry to become durable. A write group with no awaited entry is held back
     /// for a while, so that it can accumulate more entries.
     pub awaited: bool,
 }
@@ -84,7 +84,7 @@ pub enum AppendError {
 /// Why a follower's log accepted none of the leader's entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CopyError {
-    /// The log is not accepting entries, for one of the reasons that an append can be rejected.
+    /// The log is not accepting entries. The possible reasons are the same as for a rejected append.
     Refused(AppendError),
     /// This replica is itself a leader.
     Leading,
@@ -111,8 +111,8 @@ pub enum ColdSource {
     Bucket,
 }
 
-/// Identifies a load, which brings batches into memory for readers that then retry their read. A log never reuses an
-/// id.
+/// Identifies a load. A load brings batches into memory, after which its readers retry their reads. A log never reuses
+/// an id.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LoadId {
     pub source: ColdSource,
@@ -247,14 +247,14 @@ pub struct Replayed {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
     pub segments: u64,
-    /// Segments that had to be scanned in full, because they have no usable footer.
+    /// Segments that had no usable footer, and therefore had to be scanned in full.
     pub segments_scanned: u64,
     pub bytes_read: u64,
     /// LSN of the next entry after startup.
     pub next_lsn: Lsn,
     /// Epoch of the next entry that this replica appends.
     pub epoch: Epoch,
-    /// Number of write groups beyond the durable end that were dropped.
+    /// Number of write groups that were dropped because they were beyond the durable end.
     pub commits_truncated: u64,
     /// Number of unreadable entries below the durable end.
     pub entries_corrupt: u64,
@@ -285,7 +285,7 @@ pub enum LossKind {
     Headless,
     /// The file is a segment of another cluster, broker or lane.
     Foreign,
-    /// The file ends before entries that were durable.
+    /// The file is too short to contain some entries that were durable.
     Outdated,
     /// This file or a later one predates a rewrite by the cleaner, so it may contain records that were deleted.
     Uncleaned,
@@ -304,7 +304,7 @@ impl LossKind {
     }
 }
 
-/// Why a log accepts no more writes for the life of the process.
+/// Why a log has stopped accepting writes for the life of the process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFailure {
     Write,
@@ -387,8 +387,7 @@ pub enum LogEvent {
     ReadRoom,
     /// Some log start offsets have moved, so the shard rereads the partition bounds.
     LogStartMoved,
-    /// A new segment is in use. If the shard rebuilds its state from replayed entries, it should write a checkpoint
-    /// soon.
+    /// A new segment is in use. A shard that rebuilds its state from replayed entries should write a checkpoint soon.
     Rolled {
         first_lsn: Lsn,
     },

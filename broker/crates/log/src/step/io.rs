@@ -5,8 +5,8 @@ use corelog_base::io::disk::{DiskQueue, DiskRequest, FileId, OpId};
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Now;
 
-/// Issues ids for disk requests and files, unique within a shard. The top 16 bits hold the owner, usually a log, so
-/// that a completion can be routed to its owner without a map.
+/// Issues ids for disk requests and files. The ids are unique within a shard. The top 16 bits identify the owner,
+/// usually a log, so that a completion can be routed to its owner without a map.
 #[derive(Clone, Debug, Default)]
 pub struct OpIds {
     issued: u64,

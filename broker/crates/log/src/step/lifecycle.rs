@@ -13,7 +13,7 @@ use super::event::{LogEvent, RecoveryReport};
 pub enum Phase {
     #[default]
     New,
-    /// The log is recovering, and then prepares its first segment since startup.
+    /// The log recovers, and then prepares its first segment since startup.
     Starting,
     /// The log is recovered and readable, but writes nothing until [`crate::Log::resume`] is called. Only replicated
     /// lanes have this phase.
@@ -52,7 +52,7 @@ impl Lifecycle {
         self.phase == Phase::Dormant
     }
 
-    /// Whether the log is still working toward its first segment since startup.
+    /// Whether the log is still recovering or preparing its first segment since startup.
     pub fn is_opening(&self) -> bool {
         matches!(self.phase, Phase::Starting | Phase::Resuming)
     }
@@ -77,7 +77,8 @@ impl Lifecycle {
         self.report = Some(report);
     }
 
-    /// Sends [`LogEvent::Recovered`], once. `writable` is false if the disk is too full to begin a segment soon.
+    /// Sends [`LogEvent::Recovered`], once. `writable` is false if the disk is so full that the log cannot begin a
+    /// segment soon.
     pub fn announce_recovered(&mut self, common: &mut Common, writable: bool) {
         if let Some(mut report) = self.report.take() {
             report.writable = writable;

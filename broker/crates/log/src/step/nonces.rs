@@ -4,8 +4,9 @@ use corelog_protocol::secret::Secret;
 
 /// Generates the nonces that mark write group headers and footers as written by the broker (I34).
 ///
-/// A client that could predict a nonce could embed a valid write group in a record. So nonces do not come from the
-/// shard's random number generator, whose state can be derived from any one of its outputs, such as a group member id.
+/// A client that could predict a nonce could embed a valid write group in a record. The state of the shard's random
+/// number generator can be derived from any one of its outputs, such as a group member id, so nonces do not come from
+/// that generator.
 #[derive(Debug)]
 pub struct SegmentNonces {
     secret: Secret,

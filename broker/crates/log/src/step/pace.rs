@@ -1,5 +1,5 @@
-//! Paces background work: it runs at full disk speed while the lane is idle, and gets a fraction of the time while the
-//! lane is taking appends.
+//! Paces background work. The work runs at full disk speed while the lane is idle, and gets a fraction of the time
+//! while the lane is receiving appends.
 //!
 //! The work runs in bursts, such as a single read or write, and calls [`Pace::admit`] before each. A low-priority burst
 //! that took 1 ms is followed by a 7 ms pause, so the work uses an eighth of the time.

@@ -6,7 +6,7 @@ use corelog_protocol::ids::{PartitionId, ProducerId};
 /// Placeholder checksum for a batch whose retry may have different bytes. It matches every checksum.
 const ANY_CRC: u32 = 0;
 
-/// Producer information from a batch header, and the fields that identify the batch.
+/// Producer information from a batch header, together with the fields that identify the batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProducerInfo {
     pub partition: PartitionId,

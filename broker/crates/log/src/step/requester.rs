@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::{Rc, Weak};
 
 /// The client on whose behalf a read runs. Loads and searches outlive the call that started them, so they store their
-/// requester. They use it to charge the bytes read to the client, and to stop when the client is gone.
+/// requester. This lets them charge the client for the bytes that they read, and stop when the client is gone.
 ///
 /// The default is the broker itself, which is never charged and never goes away.
 #[derive(Clone, Debug, Default)]
@@ -15,12 +15,12 @@ pub struct Requester {
 
 impl Requester {
     /// The client counts as gone once `presence` is dropped. The log adds the bytes that it reads to `read_bytes`,
-    /// which may be `None` if no quota applies.
+    /// which may be `None` when no quota applies.
     pub fn new(presence: &Rc<()>, read_bytes: Option<Rc<Cell<u64>>>) -> Self {
         Self { presence: Some(Rc::downgrade(presence)), read_bytes }
     }
 
-    /// Returns a requester whose reads are charged to the same client, but continue after that client has left.
+    /// Returns a requester that charges the same client. Its reads continue even after that client has left.
     pub fn detached(&self) -> Self {
         Self { presence: None, read_bytes: self.read_bytes.clone() }
     }

@@ -27,7 +27,8 @@ pub struct LogSettings {
     /// Lanes that each shard leads when a data directory is first used. 0 means two per shard, but at most eight per
     /// broker.
     pub lanes_per_shard: u32,
-    /// Maximum number of lanes that a shard leads when lanes are added to hold more partitions.
+    /// Maximum number of lanes per shard, counting only those that the shard leads. Applies when lanes are added to
+    /// hold more partitions.
     pub lanes_per_shard_max: u32,
     /// Write groups per lane that can be written or fsynced concurrently: 1 to 4.
     pub commits_in_flight: u32,
@@ -62,7 +63,8 @@ impl Default for LogSettings {
 }
 
 impl LogSettings {
-    /// The defaults without the scrub and without added lanes, so that a test sees only the work that it causes.
+    /// The default settings, except that the scrub is off and no lanes are added. A test then sees only the work that
+    /// it causes.
     #[doc(hidden)]
     pub fn for_tests() -> Self {
         Self {

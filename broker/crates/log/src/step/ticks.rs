@@ -1,5 +1,5 @@
 //! The timer for retention, compaction and the cleaner, which check for work once per tick rather than after every
-//! event. Code that creates work for them brings the next tick forward.
+//! event. Code that creates work for them schedules the next tick earlier.
 
 use corelog_base::io::time::Monotonic;
 

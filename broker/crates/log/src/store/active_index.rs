@@ -1,8 +1,8 @@
 //! The active segment's index entries, in file order and by partition.
 //!
-//! Each partition has a list of its index entry numbers, so that a reader can search them. All lists share one vector,
-//! which the next segment reuses, so an append rarely allocates. A full list moves to the end of that vector, where it
-//! gets twice the capacity.
+//! Each partition has a list of its index entry numbers, which readers search. All lists share one vector, which the
+//! next segment reuses, so an append rarely allocates. A full list moves to the end of that vector, where it gets twice
+//! the capacity.
 
 use corelog_protocol::ids::Lsn;
 
@@ -14,10 +14,11 @@ use crate::state::partitions::ActivePart;
 pub struct ActiveIndex {
     /// The index entries of all partitions, in file order.
     index_entries: Vec<IndexEntry>,
-    /// For each index entry, the number of bytes of the same partition that precede the indexed batch in this segment.
+    /// For each index entry, the number of bytes that its partition has stored in this segment before the indexed
+    /// batch.
     bytes_before: Vec<u32>,
-    /// The lists of all partitions. Even with the unused space that relocated lists leave behind, the vector has fewer
-    /// than four elements per index entry.
+    /// The lists of all partitions. A relocated list leaves unused space behind. Even so, the vector has fewer than
+    /// four elements per index entry.
     lists: Vec<u32>,
 }
 

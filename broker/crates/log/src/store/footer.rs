@@ -1,8 +1,8 @@
-//! Writes a sealed segment's footer in the background, once all its write groups are durable. Until the footer is
-//! durable, the index stays in memory. If recovery finds no footer, it scans the segment.
+//! Writes a sealed segment's footer in the background, once all of the segment's write groups are durable. Until the
+//! footer is durable, the index stays in memory. If recovery finds no footer, it scans the segment.
 //!
-//! A footer is the segment's on-disk index. It has a summary, a page of index entries for each partition, and a trailer
-//! in the file's last bytes that locates them.
+//! A footer is the segment's on-disk index. It consists of a summary, a page of index entries for each partition, and a
+//! trailer. The trailer occupies the file's last bytes and locates the summary and the pages.
 //!
 //! Startup checks the summary but reads no pages, so the trailer is written only after the pages are durable. Otherwise
 //! a power failure could leave a valid footer with torn pages, and every read that needs those pages would have to scan
@@ -56,7 +56,8 @@ impl FooterWriter {
         let mut lacking = segments.iter_mut().filter(lacks_footer).peekable();
         self.may_have_work = lacking.peek().is_some();
 
-        // The segment's write groups must be durable first, because recovery trusts a footer without checking them.
+        // The segment's write groups must be durable first, because recovery trusts a footer without checking the write
+        // groups.
         let Some(sealed) = lacking.find(|sealed| is_durable(sealed)) else { return };
         let Some((trailer, slot, len)) = footer_blocks(io.memory, sealed) else {
             sealed.index_location = IndexLocation::MemoryForGood;
@@ -107,8 +108,8 @@ impl FooterWriter {
     }
 }
 
-/// Lays out the footer of a segment whose index is in memory. Returns the trailer, the slot that holds the footer, and
-/// the footer's size in bytes. Returns `None` if the footer does not fit.
+/// Lays out the footer of a segment whose index is in memory. Returns the trailer, the footer's slot, and the footer's
+/// size in bytes. Returns `None` if the footer does not fit.
 pub fn footer_blocks(
     memory: &mut dyn Memory,
     sealed: &SealedSegment,

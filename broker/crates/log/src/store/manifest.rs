@@ -1,4 +1,5 @@
-//! The file that holds the log's [`Manifest`]. It is read at startup, and recovery then compares it with the segments.
+//! The file that holds the log's [`Manifest`]. Recovery reads the manifest at startup and compares it with the
+//! segments.
 //!
 //! | The manifest is written | Work that waits for it |
 //! | --- | --- |
@@ -27,7 +28,7 @@ use crate::step::{
     Common, Disk, Io, LogConfig, LogEvent, LogFailure, LogJob, LossKind, LostFile, Purpose,
 };
 
-/// Maximum number of ticks for which the manifest lags behind the log. This normally amounts to 5 s.
+/// The manifest lags behind the log by at most this many ticks, which normally amounts to 5 s.
 const REFRESH_TICKS: u64 = 5;
 /// Longest time for which the manifest lags behind the scrub's position. The interval is long, so that an idle log
 /// rarely writes. A crash loses at most this much scrub work.
@@ -57,7 +58,7 @@ enum Outcome {
 pub struct ManifestFile {
     file: File,
     job: LogJob<Outcome>,
-    /// The content that was read, and later the content of the next write.
+    /// The manifest's content: initially as read from the disk, and later as it will next be written.
     content: Manifest,
     /// Whether the disk has a valid manifest.
     is_stored: bool,
@@ -103,8 +104,8 @@ impl ManifestFile {
         self.lost_file
     }
 
-    /// Called after recovery has compared the segments with the manifest. `lost_file` is the lost file that the
-    /// comparison found, if any.
+    /// Called after recovery has compared the segments with the manifest. `lost_file` is set if the comparison showed
+    /// that a file is lost.
     pub fn on_compared(&mut self, lost_file: Option<LostFile>) {
         self.lost_file = lost_file;
     }
@@ -117,8 +118,8 @@ impl ManifestFile {
     }
 
     /// Called when a single-replica lane has recovered all its entries up to `durable_end`. If the process was killed,
-    /// the manifest may not cover the last entries, so this schedules a write. Activating the next segment would also
-    /// write the manifest, but on a full disk there may be no next segment before shutdown.
+    /// the manifest may not cover the last entries, so this schedules a write. The manifest is also written when the
+    /// next segment becomes active, but on a full disk there may be no next segment before shutdown.
     pub fn on_recovered_intact(&mut self, config: &LogConfig, now: Monotonic, durable_end: Lsn) {
         if durable_end > self.content.durable_end {
             self.content.durable_end = durable_end;
@@ -160,7 +161,7 @@ impl ManifestFile {
         (!self.job.is_running()).then_some(self.due_at)
     }
 
-    /// Whether no request is in flight and the file is not waiting for space.
+    /// Whether the manifest is idle: it has no request in flight and is not waiting for space.
     pub fn is_idle(&self) -> bool {
         !self.job.is_running() && self.file != File::AwaitingSpace
     }
@@ -177,7 +178,7 @@ impl ManifestFile {
         }
     }
 
-    /// Called when the replica's vote proves that the manifest and all segments were lost.
+    /// Called when the replica's vote proves that the log has lost its manifest and all its segments.
     pub fn on_log_vanished(&mut self, common: &mut Common, promised: Epoch) {
         let lost = LostFile { sequence: 0, kind: LossKind::Missing };
         self.lost_file = Some(lost);
@@ -186,7 +187,7 @@ impl ManifestFile {
         self.content.accepted = promised;
     }
 
-    /// The manifest as its next write would store it.
+    /// The content that the next manifest write would store.
     pub fn next_content(
         &self,
         config: &LogConfig,
@@ -260,7 +261,7 @@ impl ManifestFile {
     }
 }
 
-/// Reads the manifest. One that is missing, too short or unreadable is not an error, because it is simply rewritten.
+/// Reads the manifest. A missing, truncated or unreadable manifest is not an error, because it is simply rewritten.
 async fn load(disk: Disk, directory: DirectoryId, lane: LaneId) -> Result<Outcome, LogFailure> {
     let (file, bytes) = match disk.open(name::manifest(directory, lane)).await {
         Err(DiskError::Missing) => return Ok(Outcome::Loaded(File::Missing, None)),

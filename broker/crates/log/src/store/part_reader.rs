@@ -1,4 +1,4 @@
-//! Reads parts of a segment file for recovery and repairs, from a device that may fail.
+//! Reads parts of a segment file for recovery and repairs. Tolerates a failing device.
 
 use corelog_base::io::disk::FileId;
 use corelog_base::limits::BLOCK_BYTES;

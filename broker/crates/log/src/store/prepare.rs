@@ -16,8 +16,8 @@ use crate::format::segment_header::SegmentHeader;
 use crate::format::{WRITE_GROUPS_START, blocks, name};
 use crate::step::{Common, Disk, Io, LogConfig, LogCounters, LogFailure, LogJob, Purpose};
 
-/// Maximum number of expired files kept for reuse. Retention does not drop exactly one segment per roll, so with only
-/// one spare file, every third roll under steady load had to create a new file.
+/// Maximum number of expired files kept for reuse. Retention does not drop exactly one segment per roll, so one spare
+/// file is not enough: under steady load, every third roll still had to create a new file.
 const SPARES_MAX: usize = 2;
 /// Unless it has the minimum size, a new segment takes at most 1/16 of the free space above the reserve. Without this
 /// limit, the active and prepared segments of a few lanes would fill a small disk.
@@ -25,7 +25,7 @@ const FREE_SPACE_SHARES: u64 = 16;
 /// Backoff between attempts while the disk is full.
 const BACKOFF: Backoff = Backoff { first: Nanos::from_millis(100), longest: Nanos::from_secs(2) };
 /// A segment that was allocated from the disk reserve is removed again if it is not used within this time. Requests for
-/// such a segment come two seconds apart, so this must be longer.
+/// such a segment come two seconds apart, so this time must exceed two seconds.
 const RESERVED_TIME_MAX: Nanos = Nanos::from_secs(5);
 
 /// The file of a dropped segment, kept open for reuse. It has been durably renamed to `<sequence>.new`, and its content
@@ -35,7 +35,7 @@ pub struct Spare {
     pub sequence: u64,
     pub file: FileId,
     pub file_bytes: u64,
-    /// Length of the file's prefix that was written during its previous use, in bytes.
+    /// Number of bytes at the start of the file that were written during its previous use.
     pub written_bytes: u64,
     /// The file is removed if it has not been reused by this time.
     pub kept_until: Monotonic,
@@ -53,7 +53,7 @@ impl Spare {
     }
 }
 
-/// A request for a segment in the disk reserve.
+/// A request to allocate a segment from the disk reserve.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct ReserveRequest {
     /// Smallest useful size of the segment, in bytes.
@@ -79,7 +79,7 @@ enum Stage {
     Idle,
     /// The preparation begins at this time. The time is in the future if the last attempt found the disk full.
     Begin(Monotonic),
-    /// The size of the new file is chosen, and the file is created next.
+    /// The size of the new file has been chosen. The next step is to create the file.
     Create,
     /// A job is running, and its [`Outcome`] decides the next stage.
     Busy,
@@ -124,8 +124,8 @@ pub struct Preparer {
     bytes_wanted: u64,
     /// Smallest size that is accepted while the disk is full.
     bytes_least: u64,
-    /// Whether the segment may use the disk reserve. Set when an entry is waiting for the segment and that entry either
-    /// frees space or must precede an entry that frees space.
+    /// Whether the segment may use the disk reserve. Set when the segment is needed for an entry that frees space, or
+    /// for an entry that must precede such an entry.
     reserve_requested: bool,
     reserve: ReserveRequest,
     /// Spare files, ordered by size, largest last. There are at most [`SPARES_MAX`].
@@ -170,12 +170,12 @@ impl Preparer {
         self.is_ready() && !self.next.is_reserved
     }
 
-    /// Allows the next segment to use the disk reserve. An attempt that is waiting for free space starts immediately if
-    /// the request is new, or smaller than the previous one.
+    /// Allows the next segment to use the disk reserve. If the request is new, or smaller than the previous one, an
+    /// attempt that is waiting for free space starts immediately.
     pub fn request_reserve(&mut self, need: ReserveRequest) {
-        // Every rejected state batch repeats this request. A repeat must not replace a pending request with equal or
-        // greater access, such as the request of an entry that frees space. It also must not restore the preferred size
-        // after `on_full` has fallen back to the smallest one.
+        // Every rejected state batch repeats this request. A repeat must not replace a pending request that has equal
+        // or greater access, such as a request for an entry that frees space. A repeat also must not restore the
+        // preferred size after `on_full` has fallen back to the smallest size.
         if need.access == ReserveAccess::State
             && self.reserve_requested
             && self.reserve.access >= need.access
@@ -270,8 +270,8 @@ impl Preparer {
         Some(self.next)
     }
 
-    /// Requires a segment of at least `bytes`, or `bytes_in_reserve` if it is allocated from the disk reserve. Discards
-    /// a ready segment that is smaller.
+    /// Requires the segment to have at least `bytes`, or at least `bytes_in_reserve` if it is allocated from the disk
+    /// reserve. Discards a ready segment that is smaller.
     pub fn demand(&mut self, bytes: u64, bytes_in_reserve: u64) {
         self.reserve.bytes = self.reserve.bytes.max(bytes_in_reserve);
         self.bytes_least = self.bytes_least.max(bytes);

@@ -4,13 +4,13 @@
 //! free bytes    0 ─── metadata ───┬─── the cleaner ───┬── in flight ──┬─── state ───┬─── new records ───
 //! this access stops here:        All             FollowerBatch      State          None
 //! ```
-//! State batches hold the state of consumer groups and work queues. A leader stops accepting them when its own or its
-//! followers' free space falls to the `State` level. Followers still accept the batches that are in flight at that
-//! point, because entries that free space may come after those batches in the log.
+//! State batches hold the state of consumer groups and work queues. A leader stops accepting them when the free space
+//! on its own disk or on its followers' disks falls to the `State` level. Followers still accept the batches that are
+//! in flight at that point, because entries that free space may come after those batches in the log.
 //!
 //! State batches do not occupy the reserve for long, since most of their bytes are padding and snapshots supersede the
-//! rest. They are written to small segments with frequent lane checkpoints, so that the cleaner can reclaim those
-//! segments almost immediately.
+//! rest. The batches are written to small segments, and lane checkpoints are frequent, so that the cleaner can reclaim
+//! those segments almost immediately.
 
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_base::planted::{Bug, is_planted};
@@ -27,9 +27,9 @@ pub enum ReserveAccess {
     #[default]
     None,
     /// The entry may use the rest of an active segment that was allocated from the reserve, but no new segment is
-    /// allocated for it.
+    /// allocated for the entry.
     ActiveSegmentOnly,
-    /// The access for batches with the state of groups and queues, when the leader appends them.
+    /// The access for state batches (of groups and queues) that the leader appends.
     State,
     /// The access for a batch that a follower copies from its leader.
     FollowerBatch,
@@ -69,7 +69,7 @@ impl ReserveAccess {
     }
 }
 
-/// Whether the disk is full and another state batch might eat into the cleaner's part of the reserve.
+/// True if the disk is full and another state batch might eat into the cleaner's part of the reserve.
 pub fn is_reserve_spent(common: &Common, segments: &Segments, sizes: &SegmentSizes<'_>) -> bool {
     if !segments.preparer.is_full() {
         return false;
@@ -77,7 +77,7 @@ pub fn is_reserve_spent(common: &Common, segments: &Segments, sizes: &SegmentSiz
     // The free space is unknown only if the log has no reserve, because such a log never measures it.
     let Some(free_bytes) = common.free_bytes else { return true };
 
-    // Space that this log has taken from the reserve, and has not filled yet, counts as free.
+    // Space that this log has taken from the reserve but not yet filled counts as free.
     let active = segments.active().filter(|active| active.is_reserved && !segments.needs_roll());
     let unused_bytes = active.map_or(0, |active| active.file_bytes - active.position);
     let needed_bytes = sizes.reserved(entry_bytes(RECEIVE_BYTES));

@@ -1,5 +1,5 @@
-//! The in-memory representation of segments. The active segment receives write groups and builds its index. For a
-//! sealed segment, little more is kept in memory than the location of its footer, which holds the index on disk.
+//! The in-memory representation of segments. The active segment receives write groups and builds its index. A sealed
+//! segment's index is on disk, in its footer, so memory holds the footer's location and little else.
 //!
 //! Each index entry covers a run of adjacent batches of one partition, and records their offset, time and file
 //! position.
@@ -27,7 +27,7 @@ const INDEX_ENTRY_EVERY_MS: u64 = 2_000;
 /// Segments are sized to hold about this many index entries. That makes a 4 MB index, which is small enough to be laid
 /// out in one step and to fit in a lane's index page cache.
 pub const INDEX_ENTRIES_TARGET: u64 = 100_000;
-/// The active segment is sealed at this number of index entries, if the next segment is ready.
+/// The active segment is sealed when it has this many index entries, provided that the next segment is ready.
 const INDEX_ENTRIES_FULL: usize = 125_000;
 /// If a segment reaches this number of index entries and still cannot be sealed, further index entries are spaced more
 /// widely, so that the footer stays below 16 MiB.
@@ -76,8 +76,8 @@ pub struct Indexed {
 }
 
 impl Indexed {
-    /// Extracts the indexed fields of a batch. `head` is the entry's body, at least up to the end of the batch header,
-    /// or is empty if the body is corrupt.
+    /// Extracts the indexed fields of a batch. `head` holds the entry's body, at least up to the end of the batch
+    /// header. If the body is corrupt, `head` is empty.
     pub fn of(header: &EntryHeader, head: &[u8], position: u64) -> Self {
         Self {
             base: header.base_offset.0,
@@ -176,7 +176,7 @@ impl ActiveSegment {
 
         // A batch gets a new index entry in three cases:
         // - It starts a block or more after the last batch of the partition's latest index entry. A new index entry
-        //   ensures that a reader never loads a block without any bytes of its partition (invariant I23).
+        //   ensures that a reader loads only blocks that contain bytes of its partition (invariant I23).
         // - It is far from the start of the latest index entry. This bounds how much a reader has to skip to reach the
         //   requested offset.
         // - It is much newer than the latest index entry. This lets retention advance the log start offset promptly.
@@ -227,7 +227,7 @@ impl ActiveSegment {
         &self.index_entries
     }
 
-    /// The index of the segment, if it ends at this LSN.
+    /// Builds the segment's index, assuming that the segment ends at this LSN.
     pub fn build_index(
         &mut self,
         partitions: &Partitions,
@@ -339,11 +339,11 @@ pub struct SealedSegment {
     pub index: Option<Rc<SegmentIndex>>,
     /// Whether the segment was prepared but never used. Such a segment can be removed at any time.
     pub is_unused: bool,
-    /// If the cleaner wrote this segment, the sequence of the last segment that it replaces.
+    /// If the cleaner wrote this segment, this is the sequence of the last segment that was replaced.
     pub replaces_through: Option<u64>,
     /// Number of rewrites that have led to this segment.
     pub rewrites: u32,
-    /// Sums of `bytes` and `expired_bytes` of all parts.
+    /// Sums of `bytes` and `expired_bytes` over all parts.
     pub batch_bytes: u64,
     pub expired_bytes: u64,
     /// Portion of `expired_bytes` that the last rewrite could not remove, because a log start offset falls inside a
@@ -403,7 +403,7 @@ impl SealedSegment {
         self.replaces_through.unwrap_or(self.sequence)
     }
 
-    /// True if no batch in the segment may be read any more.
+    /// True if all batches in the segment have become unavailable to readers.
     pub fn is_expired(&self, partitions: &Partitions) -> bool {
         self.parts.iter().all(|part| {
             partitions

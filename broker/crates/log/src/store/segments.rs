@@ -102,17 +102,17 @@ impl Segments {
         self.sealed.iter().find(|sealed| sealed.sequence == sequence)
     }
 
-    /// The sealed segment that has this entry.
+    /// The sealed segment that contains this entry.
     pub fn sealed_with(&self, lsn: Lsn) -> Option<&SealedSegment> {
         self.sealed.iter().find(|sealed| sealed.first_lsn <= lsn && lsn < sealed.end_lsn)
     }
 
-    /// The sealed segments that have at least one entry other than a local entry.
+    /// The sealed segments that contain at least one non-local entry.
     pub fn sealed_with_entries(&self) -> impl Iterator<Item = &SealedSegment> + Clone {
         self.sealed.iter().filter(|sealed| sealed.end_lsn > sealed.first_lsn)
     }
 
-    /// Sequence of the segment that has this entry.
+    /// Sequence of the segment that contains this entry.
     pub fn sequence_of(&self, lsn: Lsn) -> u64 {
         let active = self.active.as_ref().map_or(0, |active| active.sequence);
         self.sealed_with(lsn).map_or(active, |sealed| sealed.sequence)
@@ -170,8 +170,8 @@ impl Segments {
         self.active.as_ref().map(|active| active.first_lsn)
     }
 
-    /// Starts preparing the next segment. It is twice as large as the active one, up to the configured maximum.
-    /// Segments keep growing only as long as they fill up, and get smaller again if compaction seals them early.
+    /// Starts preparing the next segment. It is twice as large as the active one, up to the configured maximum. The
+    /// size keeps growing only while segments fill up. It shrinks again if compaction seals segments early.
     pub fn begin_preparation(&mut self, sizes: &SegmentSizes<'_>) {
         let sequence = self.next_sequence;
         self.next_sequence += 1;

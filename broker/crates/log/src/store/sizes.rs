@@ -14,12 +14,12 @@ use crate::state::producers::Producers;
 use crate::state::tail::Tail;
 use crate::step::LogConfig;
 
-/// Bytes for a few epoch starts and log starts, each in its own write group. On a full disk, each startup uses a
-/// segment of this size until some data expires.
+/// Bytes for a few epoch starts and log starts, each in its own write group. While the disk is full, each startup uses
+/// a segment of this size. That continues until some data expires.
 const OWN_BYTES: usize = 16 << 10;
 
 /// Computes segment sizes. Besides the appended entries, every segment needs space for what the log itself writes: a
-/// checkpoint of all partitions, producers and epochs, some log starts, and a footer.
+/// checkpoint (of all partitions, producers and epochs), some log starts, and a footer.
 pub struct SegmentSizes<'a> {
     pub config: &'a LogConfig,
     partitions: usize,
@@ -71,8 +71,9 @@ impl<'a> SegmentSizes<'a> {
     pub fn with_entry(&self, bytes: usize) -> u64 {
         let epochs = self.epochs + 16;
         let checkpoint = self.checkpoint_bytes();
-        // The segment must hold its header, a first write group with the checkpoint and an epoch start, the entry's
-        // write group, four write groups that each have a log start for every partition, and a footer.
+        // The segment must hold its header, a footer, and six write groups. The first group contains the checkpoint and
+        // an epoch start, and one group contains the entry. Each of the other four contains a log start for every
+        // partition.
         let first = WRITE_GROUP_HEADER_BYTES + entry_bytes(checkpoint) + entry_bytes(16);
         let log_start = WRITE_GROUP_HEADER_BYTES + entry_bytes(8 + 16 * self.partitions);
         let footer = footer::bytes_bound(3, 6, self.partitions as u64 + 16, epochs as u64);

@@ -1,4 +1,4 @@
-//! Reads a lane's backup for a restore, as far as it is intact.
+//! Reads the intact parts of a lane's backup for a restore.
 //!
 //! If the restore simply left out the offsets that the backup has lost, readers would assume that compaction had
 //! removed them. So each such range is marked as lost, just as after corruption on all replicas: readers get an error
@@ -22,10 +22,10 @@ use crate::format::housekeeping::HousekeepingImage;
 use crate::format::tier::TierImage;
 use crate::state::epochs::Epochs;
 
-/// A catalog of the backup, or the id of an unreadable one with the reason.
+/// A catalog of the backup. If the catalog is unreadable, holds its id and the error instead.
 pub type Listed = Result<Catalog, (ObjectId, BucketError)>;
 
-/// The batches in a contiguous LSN range, which belongs to one pack or one unreadable catalog.
+/// The batches in one contiguous LSN range. The range belongs to one pack or to one unreadable catalog.
 #[derive(Debug, Default)]
 pub struct Stretch {
     /// The header and body of each batch.
@@ -58,8 +58,8 @@ pub async fn load_catalogs(
         damaged => damaged,
     };
 
-    // The root or a catalog is unreadable. First try to rebuild all catalogs from the packs, which works only if the
-    // sizes of the packs that are found add up to the backup's size.
+    // The root or a catalog is unreadable. First try to rebuild all catalogs from the packs. That works only if the
+    // total size of the packs found equals the backup's size.
     let remote_log_end = |partition| tier.partition(partition).remote_log_end;
     let lineage = tier.lineage(folder.lane);
     if let Some(catalogs) =
@@ -195,8 +195,8 @@ impl Stretch {
         self.batches.push((header, body));
     }
 
-    /// Trims the holes to the offsets from each partition's `first_wanted` on and to the LSNs from `first_lsn` on, and
-    /// drops the holes that become empty.
+    /// Trims each hole so that it starts no earlier than its partition's `first_wanted` offset and no earlier than
+    /// `first_lsn`. Drops the holes that become empty.
     pub fn trim_holes(&mut self, first_lsn: Lsn, first_wanted: impl Fn(PartitionId) -> Offset) {
         self.holes.retain_mut(|hole| {
             hole.offsets.start = hole.offsets.start.max(first_wanted(hole.partition));
@@ -213,7 +213,8 @@ impl Stretch {
         Some(Defect { lane, object, error, partition_count: offsets.len(), offsets, is_lost: true })
     }
 
-    /// Returns the batches and the markers for lost offsets, in LSN order. `time` is the append time for the markers.
+    /// Returns the batches, together with markers for the lost offsets, in LSN order. `time` is the append time for the
+    /// markers.
     pub fn into_entries(
         mut self,
         lane: LaneId,
@@ -236,7 +237,7 @@ impl Stretch {
 }
 
 impl Hole {
-    /// Adds offsets to the open hole, or begins one at `first_lsn`.
+    /// Adds offsets to the open hole, or begins a new hole at `first_lsn`.
     fn extend(
         open: &mut Option<Self>,
         partition: PartitionId,

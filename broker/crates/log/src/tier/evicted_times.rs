@@ -1,5 +1,5 @@
-//! Keeps [`TierPartition::evicted_times`] up to date. These are the latest append time and timestamp among a
-//! partition's evicted records, so a lookup for a later time does not need to query the bucket.
+//! Keeps [`TierPartition::evicted_times`] up to date. These are the latest append time and the latest timestamp among a
+//! partition's evicted records. A lookup for a later time can then skip the bucket.
 //!
 //! The times have to be stored because producers may choose timestamps in any order, so the timestamps of evicted
 //! records cannot be inferred from the records that are still on the disks.

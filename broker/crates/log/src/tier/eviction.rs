@@ -1,10 +1,10 @@
 //! Evicts records from the local disks. The leader advances local starts in a lane checkpoint, and each replica's
-//! cleaner frees the space just as it does below a log start offset. A record is evicted only once a committed root
-//! lists it (I27).
+//! cleaner frees the space below them, just as it does below a log start offset. A record is evicted only once a
+//! committed root lists it (I27).
 //!
-//! A partition's local start is its first offset on the disks. It advances past the partition's batches in a sealed
-//! segment when they are old enough, when they exceed the local size limit, or when a disk is low on space. Consumers
-//! then read them from the bucket.
+//! A partition's local start is its first offset on the disks. The local start advances past the partition's batches in
+//! a sealed segment when those batches are old enough, when they exceed the local size limit, or when a disk is low on
+//! space. Consumers then read them from the bucket.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::format::tier::TierImage;
 use crate::state::partitions::Partition;
 use crate::step::{BucketAccess, Common, Tiering};
 
-/// The tiering state for the leader's next lane checkpoint, including an upload's result and new local starts.
+/// The tiering state for the leader's next lane checkpoint. It includes an upload's result and any new local starts.
 #[derive(Default)]
 pub struct NextImage {
     pub image: Option<Arc<TierImage>>,
@@ -65,8 +65,8 @@ pub fn next_tier_image(
         let due = due_for_eviction(log, partition, cutoff, bytes, forced_end).min(limit);
         if due > start {
             // An object store may lose its newest objects. So records are evicted only if the leader has recently read
-            // or written the root, and knows of no missing or damaged object. See `trusts_root` for the exception when
-            // disk space is low.
+            // or written the root, and has not found any object missing or damaged. See `trusts_root` for the exception
+            // when disk space is low.
             if !uploader.trusts_root(common, log, now) {
                 return NextImage { image: Some(image), awaits_root_check: true };
             }
@@ -107,8 +107,8 @@ fn due_for_eviction(
     end
 }
 
-/// If disk space is low, the oldest quarter of the segments with evictable records is evicted regardless of age.
-/// Returns the LSN at which that quarter ends, or 0 if disk space is not low.
+/// Returns the end LSN of a forced eviction, or 0 if disk space is not low. When disk space is low, the oldest quarter
+/// of the segments that have evictable records is evicted regardless of age.
 fn forced_eviction_end(common: &Common, log: LogView<'_>) -> Lsn {
     if !log.is_disk_low(common) {
         return Lsn(0);

@@ -9,12 +9,12 @@
 //!
 //! A lane's tiering state is the [`TierImage`](crate::format::tier::TierImage) in its lane checkpoint, which names the
 //! root and records how much of the log is uploaded. A lane's successive roots in one bucket form a chain. Each chain
-//! has a random id, which is used to name its folder.
+//! has a random id, and the chain's folder is named after that id.
 //!
-//! Partitions whose records only ever expire are uploaded to the remote log, and all others, such as compacted ones, to
-//! the backup. To drop the records that the cleaner has removed, a renewal uploads the whole backup from the disk
-//! again. In the remote log, a repack rewrites packs without their dead records. If objects are lost, a repair builds a
-//! new root from the remaining objects and the disk.
+//! A partition is uploaded to the remote log if its records are removed only by expiry. All other partitions, such as
+//! compacted ones, are uploaded to the backup. To drop the records that the cleaner has removed, a renewal uploads the
+//! whole backup from the disk again. In the remote log, a repack rewrites packs, leaving out their dead records. If
+//! objects are lost, a repair builds a new root from the remaining objects and the disk.
 //!
 //! Read `uploader` first, then `scan` and `eviction`. `restore` builds segments from a restore point. Evicted records
 //! are served by `read/bucket`, and expire in `retention/bucket.rs`.

@@ -1,6 +1,6 @@
-//! The lane's side of a repair, which builds a new root after objects were lost. This module determines which records
-//! the remote log must have, and adopts the new root into the tiering state. `corelog_remote_log::Repair` does the actual
-//! work.
+//! The lane's side of a repair. A repair builds a new root after objects were lost. This module determines which
+//! records the remote log must have, and adopts the new root into the tiering state. `corelog_remote_log::Repair` does
+//! the actual work.
 //!
 //! The lost objects may have held records that are still on the disks. The repair then moves the remote log's end
 //! offsets back, and a backup renewal uploads all later batches, as it does after a policy change.
@@ -35,8 +35,8 @@ pub fn plan(
             continue;
         }
         // `aborted` may be incomplete, because the lane forgets an aborted transaction once its records are evicted or
-        // compacted away (though never before its marker is uploaded). `aborted_from` is the offset from which every
-        // abort marker is sure to be listed.
+        // compacted away (though never before its marker is uploaded). `aborted_from` is the offset from which the list
+        // of abort markers is known to be complete.
         let compacted_end = Offset(log.tail.housekeeping.compacted_end(partition.id));
         let needed = Needed {
             log_start: partition.log_start,

@@ -1,4 +1,5 @@
-//! Builds a lane's segments from a restore point. They look like segments that the cleaner has rewritten:
+//! Builds a lane's segments from a restore point. The resulting segments look like segments that the cleaner has
+//! rewritten:
 //!
 //! ```text
 //! │ gap, batch of the backup, gap, batch of the backup, … │ batches that the restore adds │ lane checkpoint │
@@ -70,8 +71,8 @@ pub struct LaneRestore {
     tier: TierImage,
     epochs: Epochs,
     catalogs: Vec<Listed>,
-    /// The end offset of the last batch copied so far for each partition. `copied_end` is the end LSN of the last batch
-    /// overall.
+    /// For each partition, the end offset of the last batch copied so far. `copied_end` is the end LSN of the last
+    /// batch overall.
     copied_ends: BTreeMap<PartitionId, Offset>,
     copied_end: Lsn,
     losses: Vec<Defect>,
@@ -175,7 +176,7 @@ impl LaneRestore {
         Position { epoch: self.epochs.last(), end: self.tier.uploaded_end }
     }
 
-    /// The live records that [`Self::copy`] found to be lost, by object.
+    /// The live records that [`Self::copy`] found to be lost, grouped by object.
     pub fn losses(&self) -> &[Defect] {
         &self.losses
     }
@@ -196,7 +197,7 @@ impl LaneRestore {
         mut on_batch: impl FnMut(&EntryHeader, &[u8]),
         mut on_file: impl FnMut(RestoredFile) -> Result<(), E>,
     ) -> Result<(), E> {
-        // Collect the aborted transactions that the lane still tracked at the cut, keyed by their marker's offset.
+        // Collect the aborted transactions that the lane was still tracking at the cut, keyed by their marker's offset.
         // Readers skip the batches of those transactions. Batches of any other aborted transaction must be left out,
         // because nothing would hide them from readers.
         let known = self.state.transactions.aborted.iter();
@@ -333,8 +334,8 @@ impl LaneRestore {
         state.housekeeping.checkpoint_end = self.next_lsn.0 + 1;
         state.housekeeping.tier = Some(Arc::new(std::mem::take(&mut self.tier)));
 
-        // The backup may have brought back deleted values that the lane had already purged. Reset the tombstone state,
-        // so that the tombstones are kept until those values are purged again.
+        // Restoring the backup may have brought back deleted values that the lane had already purged. Reset the
+        // tombstone state, so that the tombstones are kept until those values are purged again.
         for point in &mut state.housekeeping.compactions {
             point.tombstone_end = 0;
             point.tombstones = Tombstones::None;
@@ -416,7 +417,7 @@ impl LaneRestore {
     }
 }
 
-/// Whether a batch was aborted and the lane has dropped its aborted range, so that nothing would hide the batch from
+/// True if a batch was aborted and the lane has dropped its aborted range. Nothing would hide such a batch from
 /// readers.
 fn is_purged(
     header: &EntryHeader,

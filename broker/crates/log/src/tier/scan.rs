@@ -1,5 +1,6 @@
 //! Reads a range of the log in LSN order, and stores its batches as packs. At the end it writes the catalogs and the
-//! root. Entries other than batches are left out, because a checkpoint replaces them, as it does for the cleaner.
+//! root. Entries other than batches are left out, because a checkpoint replaces them. The cleaner leaves them out for
+//! the same reason.
 //!
 //! ```text
 //! advance: read ─ on_read: each batch into the open pack ─ store a full pack ─ … ─ finish
@@ -35,8 +36,8 @@ use crate::step::{BucketAccess, LaneRead, Pace, Priority, ReadId, Tiering};
 const READ_BYTES: u32 = 256 << 10;
 const HURRIED_READ_BYTES: u32 = 1 << 20;
 /// A scan ends after storing this many packs, or after reading twice as many bytes as those packs would hold. This
-/// bounds the size of the scan's index and the time that other lanes wait to upload. The limit does not apply to a scan
-/// for a cut.
+/// bounds both the scan's index size and the time that other lanes wait to upload. A scan for a cut is exempt from the
+/// limit.
 const PACKS_MAX: usize = 16;
 /// Once a scan has run this long, it ends as soon as the next pack is stored. A failure or a leader change discards the
 /// whole scan, so without this limit a lane that is often interrupted would never finish one.
@@ -66,7 +67,7 @@ pub struct Scan {
     /// The highest LSN at which an earlier scan failed to read an entry. A single-replica lane skips unreadable entries
     /// up to this LSN instead of failing again.
     suspect: Option<Lsn>,
-    /// LSN of an entry that is marked as lost, and that the scan has already looked for in the bucket.
+    /// LSN of a lost entry for which the scan has already searched the bucket.
     without_copy: Option<Lsn>,
 }
 
@@ -103,7 +104,7 @@ enum Wait {
     Copies(Corrupt, Job<Result<Vec<(EntryHeader, Bytes)>, BucketError>>),
 }
 
-/// The entries at the scan's position that the disks have lost.
+/// The entries at the scan's position, which are lost on the disks.
 #[derive(Clone, Copy, Debug)]
 enum Corrupt {
     /// One batch whose header survived.
@@ -170,7 +171,7 @@ impl Scan {
         matches!(self.goal, Goal::Renew)
     }
 
-    /// Whether this is a renewal that no restore point or erasure is waiting for.
+    /// True if this is a renewal and neither a restore point nor an erasure is waiting for it.
     pub fn is_optional_renewal(&self) -> bool {
         let backup = self.image.backup;
         self.is_renewal()
@@ -292,10 +293,10 @@ impl Scan {
         self.wait = Wait::Nothing;
         match answer {
             LaneRead::Waiting(read) => self.wait = Wait::Read(read),
-            // The log drops only segments without live records, so the missing entries can be skipped.
+            // The log drops a segment only if it has no live records, so the missing entries can be skipped.
             LaneRead::Gone { first } => self.position = first.min(self.end),
-            // The device failed the read, so the entry itself may be intact. Do not skip it: eviction would later
-            // delete the entry from the disk although the entry was never uploaded.
+            // The device failed the read, so the entry itself may be intact. Do not skip the entry. Otherwise eviction
+            // would later delete it from the disk without it ever having been uploaded.
             LaneRead::Unreadable { lsn, is_device_error: true } => {
                 self.wait = Wait::Unreadable(lsn)
             }
@@ -312,9 +313,9 @@ impl Scan {
                     continue;
                 }
                 let body = &entry[ENTRY_HEADER_BYTES..][..header.body_len as usize];
-                // Stop if a search for copies in the bucket is already running, or if this entry starts one. A renewal
-                // searches when a batch is marked as lost, because the old backup may still have the batch intact.
-                // `without_copy` prevents a second search for the same batch.
+                // Stop if a search for copies in the bucket is already running, or if a search is started for this
+                // entry. A renewal searches when a batch is marked as lost, because the old backup may still have the
+                // batch intact. `without_copy` prevents a second search for the same batch.
                 if matches!(self.wait, Wait::Copies(..))
                     || header.is_lost(body)
                         && self.without_copy != Some(header.lsn)
@@ -367,7 +368,7 @@ impl Scan {
         }
     }
 
-    /// Starts searching the bucket for the entries from this LSN on. Returns false if the bucket cannot have them.
+    /// Starts searching the bucket for the entries from this LSN on. Returns false if they cannot be in the bucket.
     fn look_for_copies(&mut self, from: Lsn, corrupt: Corrupt) -> bool {
         let Some(root) = self.image.root.filter(|_| self.is_renewal()) else { return false };
         let end = match corrupt {
@@ -387,8 +388,8 @@ impl Scan {
         corrupt: Corrupt,
         copies: &[(EntryHeader, Bytes)],
     ) {
-        // The batch's copy in the bucket may predate a compaction, and so contain a deleted value whose tombstone is
-        // gone by now. Using that copy would bring the value back.
+        // The batch's copy in the bucket may predate a compaction, and so may contain a deleted value whose tombstone
+        // is gone by now. Using that copy would bring the value back.
         let has_tombstones = |header: &EntryHeader| {
             let point = cx.tail.housekeeping.compaction(header.partition);
             let is_only_expired = cx
@@ -421,7 +422,7 @@ impl Scan {
         }
     }
 
-    /// Puts an entry into its pack. Returns false if the bucket does not need it.
+    /// Puts an entry into its pack. Returns false if the entry does not need to be uploaded.
     fn add(
         &mut self,
         cx: &ReadContext<'_, '_>,
@@ -434,8 +435,8 @@ impl Scan {
         let Some(destination) = self.choose(cx.partitions, header, keeps_all) else { return false };
 
         // Compaction may have removed the offsets just before this batch. If the open pack has nothing from this
-        // partition yet, those offsets fall between two packs, and a repair would mistake them for a lost pack. To
-        // prevent that, record them in the tiering state.
+        // partition yet, those offsets fall between two packs, and a repair would conclude that a pack was lost. To
+        // prevent that, record the offsets in the tiering state.
         let follows_hole = destination == Destination::RemoteLog
             && header.base_offset > remote_log_end
             && header.base_offset.0 <= cx.tail.housekeeping.compacted_end(partition);
@@ -449,8 +450,8 @@ impl Scan {
         true
     }
 
-    /// Decides where an entry goes, and records that in the tiering state. Returns `None` if the bucket does not need
-    /// the entry.
+    /// Decides where an entry goes, and records the decision in the tiering state. Returns `None` if the entry does not
+    /// need to be uploaded.
     fn choose(
         &mut self,
         partitions: &Partitions,
@@ -496,7 +497,7 @@ impl Scan {
         }
     }
 
-    /// Stores the rest of a complete scan, its catalogs and its root.
+    /// Finishes a complete scan: stores the remaining data, the catalogs and the root.
     pub fn finish(
         mut self,
         lane: LaneId,
@@ -545,7 +546,7 @@ impl Scan {
     }
 
     /// Returns the aborted ranges that this scan's batches may belong to. A range is included only if its marker has
-    /// been uploaded. The lane cannot have dropped any of these ranges yet, because no purge completes during an
+    /// been uploaded. The lane cannot have dropped any of these ranges yet, because purges never complete during an
     /// upload.
     fn aborted_ranges(&self, transactions: &Transactions) -> AbortedRanges {
         let mut aborted = AbortedRanges::new();

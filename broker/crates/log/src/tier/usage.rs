@@ -1,4 +1,4 @@
-//! Counts the lane's bytes in the bucket by partition, when an operator asks for them.
+//! Counts the lane's bytes in the bucket by partition, when an operator asks for the counts.
 
 use std::rc::Rc;
 

@@ -1,5 +1,5 @@
-//! The view of the log that uploads and eviction use, and the two measures that drive them: how much is not uploaded
-//! yet, and how full the disks are.
+//! The view of the log that uploads and eviction use. It provides the two measures that drive both: how much is not
+//! uploaded yet, and how full the disks are.
 
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId};
@@ -79,7 +79,7 @@ impl<'a> LogView<'a> {
         self.backlog_bytes() >= 4 * due_bytes(config, access)
     }
 
-    /// Whether this disk or a follower's has no space for another segment.
+    /// True if this disk or a follower's disk has no space for another segment.
     pub fn is_disk_full(&self) -> bool {
         self.segments.preparer.is_full() || self.replica.is_follower_full()
     }
@@ -93,16 +93,16 @@ impl<'a> LogView<'a> {
         common.free_bytes.is_some_and(|free| free < wanted) || self.is_disk_full()
     }
 
-    /// For each partition, the first offset in the remote log whose transaction the bucket cannot resolve: the
-    /// transaction is either still open, or was aborted with a marker that is not uploaded according to `image`.
+    /// For each partition, the first offset in the remote log whose transaction cannot be resolved from the bucket.
+    /// Such a transaction is either still open, or aborted with its marker not yet uploaded (according to `image`).
     /// Committed transactions are ignored.
     pub fn open_transactions(&self, image: &TierImage) -> Vec<(PartitionId, Offset)> {
         let transactions = &self.tail.transactions;
         let mut open = Vec::new();
         for partition in self.partitions.existing() {
             let listed = image.partition(partition.id);
-            // The bucket does not know of an abort whose marker (`range.last`) is at or beyond the end of the uploaded
-            // offsets (`listed.end`). Nor does it know any outcome from the last stable offset on. Take the lowest
+            // The bucket has no record of an abort if its marker (`range.last`) is at or beyond the end of the uploaded
+            // offsets (`listed.end`). The bucket also has no outcomes from the last stable offset on. Take the lowest
             // offset that either case affects.
             let aborted =
                 transactions.aborted_in(partition.id).filter(|range| range.last >= listed.end);

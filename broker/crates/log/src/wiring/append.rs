@@ -1,8 +1,8 @@
-//! The shard's appends, and the turn in which their write group is written. `crate::write` does the work.
+//! Handles the shard's appends, and writes their write group during the shard's turn. `crate::write` does the work.
 //!
 //! The open write group accumulates the entries for the next write. As long as no client is waiting for those entries,
 //! the write is delayed so that more can accumulate (linger). The open write group can also be offered to followers, so
-//! that they can read its entries before the write.
+//! that they can read its entries before the group is written.
 //!
 //! State batches, which belong to consumer groups and queues, may use the disk reserve.
 
@@ -56,8 +56,8 @@ impl Log {
         }
     }
 
-    /// Makes space for the next [`Self::append`], with a body of at most `body_len` bytes. This is meant for callers
-    /// that need to know that there is space before they decide what to append.
+    /// Makes space for the next [`Self::append`], with a body of at most `body_len` bytes. Use this to make sure that
+    /// there is space before deciding what to append.
     ///
     /// # Errors
     /// The reason why that append would be rejected.
@@ -110,13 +110,13 @@ impl Log {
             && (self.writer.is_offer_due() || self.writer.is_write_due(&self.common.config))
     }
 
-    /// Whether `on_turn` would write a small write group that would be the only one in flight.
+    /// True if `on_turn` would write a small write group, and no other group is in flight.
     #[inline]
     pub fn is_small_write_group_due(&self) -> bool {
         self.common.failure.is_none() && self.writer.is_small_write_group_due(&self.common.config)
     }
 
-    /// Keeps the current write group open until this time, or until it is large. `None` releases the hold.
+    /// Keeps the current write group open until this time, or until the group is large. `None` releases the hold.
     pub fn hold_write_group(&mut self, until: Option<Monotonic>) {
         self.writer.hold_write_group(until);
     }
@@ -145,7 +145,8 @@ impl Log {
     }
 
     /// Called when the leader has appended a state batch while its own disk or its followers' disks are full. Replicas
-    /// can reclaim that space only up to the latest lane checkpoint, so this brings the next lane checkpoint forward.
+    /// can reclaim that space only up to the latest lane checkpoint, so this call schedules the next lane checkpoint
+    /// earlier.
     pub fn on_state_in_reserve(&mut self, body_len: usize) {
         self.checkpoint_schedule.on_state_in_reserve(body_len);
         if self.checkpoint_schedule.is_due_for_state(&self.segment_sizes()) {

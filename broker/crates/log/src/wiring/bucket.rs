@@ -1,5 +1,5 @@
-//! Routes the bucket's responses to uploads, retention and reads, and handles the lane's part of a restore point.
-//! `crate::tier` does the work.
+//! Routes the bucket's responses to the code for uploads, retention and reads. Also handles the lane's part of a
+//! restore point. `crate::tier` does the work.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -31,8 +31,8 @@ impl Log {
         self.replica.set_follower_full(is_full);
     }
 
-    /// Called when the bucket has responded to a request, or a permit or memory has become available. Resumes all work
-    /// that was waiting.
+    /// Called when the bucket has responded to a request, or when a permit or memory has become available. Resumes all
+    /// work that was waiting.
     pub fn on_bucket(&mut self, io: &mut Io<'_>) {
         if self.common.config.bucket.is_none() || !self.lifecycle.is_recovered() {
             return;
@@ -86,7 +86,8 @@ impl Log {
         })
     }
 
-    /// The bytes of each partition in the bucket, up to a minute old. `None` while they are being counted.
+    /// Each partition's bytes in the bucket. The counts may be up to a minute old. Returns `None` while counting is in
+    /// progress.
     pub fn bucket_usage(&mut self, now: Monotonic) -> Option<Rc<Usage>> {
         self.bucket_usage.request(&self.common.config, self.tail.housekeeping.tier.as_deref(), now)
     }

@@ -8,8 +8,8 @@ use crate::disk_copy::{CopyState, DiskCopy, Original};
 use crate::step::Io;
 
 impl Log {
-    /// Starts copying the log to another data directory, which has no files of this lane. `epoch` is the lane's current
-    /// epoch. [`Self::allow_copy`] sets the pace.
+    /// Starts copying the log to another data directory, which must not contain any files of this lane. `epoch` is the
+    /// lane's current epoch. [`Self::allow_copy`] sets the pace.
     pub fn begin_copy(&mut self, io: &mut Io<'_>, to: DirectoryId, epoch: Epoch) {
         self.start_copy(io, DiskCopy::new(to, epoch));
     }

@@ -1,6 +1,6 @@
 //! Routes each disk completion to the component that issued the request, such as the writer or the cleaner. After every
-//! event, [`Log::advance`] lets all components start any work that has become possible, so no component has to know
-//! which others are waiting for it.
+//! event, [`Log::advance`] lets all components start any work that has become possible, so a component does not have to
+//! know which others are waiting for it.
 
 use corelog_base::io::disk::{DiskDone, OpId};
 use corelog_base::io::memory::Piece;
@@ -18,8 +18,8 @@ impl Log {
         let common = &mut self.common;
         let purpose = common.on_request_done(op, &done);
 
-        // A disk copy queries the free space of its target disk, not of this log's disk, so ignore the result of that
-        // query here.
+        // When a disk copy queries free space, the result describes the target disk and not this log's disk, so ignore
+        // it here.
         if let DiskDone::Space { free_bytes } = done
             && purpose != Purpose::Copy
         {
@@ -107,9 +107,9 @@ impl Log {
         replica.advance_high_watermarks(partitions, end);
         self.tail.transactions.on_committed(end);
 
-        // Run a tick immediately if the commit has given the cleaner work. That is the case for a new log start, for a
-        // new local start, and for a lane checkpoint that a full disk is waiting for. The tick also appends any further
-        // log starts that had to wait for this commit.
+        // Run a tick immediately if the commit has created work for the cleaner. That is the case for a new log start,
+        // for a new local start, and for a lane checkpoint that a full disk is waiting for. The tick also appends any
+        // further log starts that had to wait for this commit.
         let has_expired = starts.commit_log_starts(common, partitions, replica, end);
         let has_evicted = starts.commit_local_starts(partitions, end);
         let is_covered = self.checkpoint_schedule.on_committed(end);
@@ -177,8 +177,7 @@ impl Log {
             return None;
         }
         if !is_active {
-            // A dormant log writes nothing but its manifest, which keeps a copy of the epoch that the replica has
-            // promised.
+            // A dormant log writes only its manifest, which keeps a copy of the replica's promised epoch.
             let is_due = |due_at: &Monotonic| self.is_dormant() && *due_at != Monotonic::NEVER;
             return self.manifest.deadline().filter(is_due);
         }
@@ -231,7 +230,8 @@ impl Log {
         let is_ready = self.writer.is_ready(&self.common.config, &self.segments);
         if self.refused.take_retry(&self.common, &self.segments, is_ready) {
             self.common.events.push_back(LogEvent::Room);
-            // The log's own log start entry may have been among the rejected entries, so run a tick now to retry it.
+            // The rejected entries may have included the log's own log start entry, so run a tick now to retry that
+            // entry.
             if self.retention.has_wanted() {
                 self.ticks.tick_before(io.now.monotonic);
             }
@@ -243,7 +243,7 @@ impl Log {
         self.advance_stop(io);
     }
 
-    /// Advances the work that runs only while the log is not closing.
+    /// Advances the work that stops once the log is closing.
     fn advance_segments(&mut self, io: &mut Io<'_>) {
         if self.segments.active().is_none() && !self.lifecycle.is_dormant() {
             self.appender().begin_first_segment(io);

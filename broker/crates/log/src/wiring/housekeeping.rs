@@ -18,8 +18,8 @@ impl Log {
         self.compactor.set_policy(partition, policy);
     }
 
-    /// Called when the leader has listed this many more of a partition's records as removed jobs. A compaction cycle
-    /// starts once enough jobs have been removed to justify the cost of a scan.
+    /// Called when the leader has listed this many additional records of a partition as removed jobs. A compaction
+    /// cycle starts once enough jobs have been removed to justify the cost of a scan.
     pub fn on_jobs_removed(&mut self, partition: PartitionId, records: u64) {
         self.compactor.on_jobs_removed(partition, records);
     }
@@ -51,7 +51,7 @@ impl Log {
 
     /// Applies the leader's committed log starts and [`Self::cleanable_end`] before this follower has copied the
     /// entries that contain them. The values may be lost in a restart. That is safe, because this replica neither leads
-    /// nor serves reads until it has those entries.
+    /// nor serves reads until it has copied those entries.
     pub fn adopt_log_starts(&mut self, body: &[u8], cleanable_end: Lsn) {
         self.replica.adopt_cleanable_end(cleanable_end);
         starts::adopt_committed(&mut self.partitions, body);
@@ -60,7 +60,7 @@ impl Log {
     /// Keeps a follower's lane clock in sync with the leader's. If the follower later becomes the leader, it can then
     /// detect that its own wall clock differs. `appended_at` is when the leader appended the last entry, if known.
     pub fn follow_leader_clock(&mut self, appended_at: Option<Now>) {
-        // Anchor the lane's clock: the last entry's append time, which came from the leader's clock, corresponds to
+        // Anchor the lane's clock. The last entry's append time came from the leader's clock, and it corresponds to
         // this broker's monotonic time in `appended_at`.
         let wall = Wall(self.tail.append_time);
         self.tail.clock =
@@ -101,7 +101,7 @@ impl Log {
         self.compactor.purged_cycle(&self.tail.housekeeping)
     }
 
-    /// Tells a leader the lowest [`Self::purged_cycle`] of its followers, learners included.
+    /// Passes to a leader the lowest [`Self::purged_cycle`] among its followers, including learners.
     pub fn set_purged_by_followers(&mut self, cycle: Lsn) {
         self.compactor.set_purged_by_followers(cycle);
     }

@@ -1,5 +1,5 @@
-//! Writes the manifest, and compares it with the replica's vote file, in which the shard stores the epochs that the
-//! replica has promised and accepted. If one of the two files is lost, the other one reveals the loss (I18).
+//! Writes the manifest, and compares it with the replica's vote file. In the vote file, the shard stores the epochs
+//! that the replica has promised and accepted. If one of the two files is lost, the other one reveals the loss (I18).
 
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Epoch, Lsn, Position};
@@ -19,8 +19,8 @@ impl Log {
         self.manifest.write(&mut self.common, io, content);
     }
 
-    /// Starts writing a new replica's manifest, and returns true once it is stored. The vote file is created only after
-    /// that. So if a vote file exists but there is no manifest and no segment, the log must have been lost.
+    /// Starts writing a new replica's manifest, and returns true once the manifest is stored. The vote file is created
+    /// only after that. So if a vote file exists but there is no manifest and no segment, the log must have been lost.
     pub fn ensure_manifest(&mut self, io: &mut Io<'_>) -> bool {
         if !self.manifest.is_stored() && self.manifest.is_idle() && self.is_dormant() {
             self.write_manifest(io);
@@ -58,12 +58,12 @@ impl Log {
         self.manifest.content().promised
     }
 
-    /// Whether the replica is known to have voted beyond these epochs, which means that its vote file is a stale copy.
-    /// The result is valid only for a recovered log.
+    /// True if the replica is known to have voted beyond these epochs. In that case its vote file is a stale copy. The
+    /// result is valid only for a recovered log.
     pub fn is_vote_outdated(&self, promised: Epoch, accepted: Epoch) -> bool {
         // The arguments come from the vote file. A replica first promises an epoch, then accepts it, and only then
         // stores entries from it. So the vote file is stale if the manifest or the log shows that the replica got
-        // further than the file says. An acceptance may be recorded only in a segment header, so the log's accepted
+        // further than the file says. A segment header may be the only record of an acceptance, so the log's accepted
         // epoch counts as part of the vote.
         let known = self.manifest.content();
         let accepted = accepted.max(self.replica.accepted());
@@ -71,8 +71,8 @@ impl Log {
             || accepted < known.accepted.max(self.tail.epochs.last())
     }
 
-    /// The lost file that this startup detected, as long as it still matters: a single-replica lane has refused to
-    /// start, or a replica has not yet copied the entries again.
+    /// The lost file that this startup detected. It is returned only while the loss still matters: either a
+    /// single-replica lane has refused to start, or a replica has not yet copied the entries again.
     pub fn lost_file(&self) -> Option<LostFile> {
         let is_replaced = if self.common.config.replicated {
             self.lifecycle.is_running() && self.replica.unreplaced().is_none()

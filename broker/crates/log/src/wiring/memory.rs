@@ -1,6 +1,6 @@
 //! The log's share of its shard's memory, and the idle memory that the shard lends to the tail cache.
 //!
-//! Write groups that the tail cache holds beyond its own limit, `tail_cache_bytes`, are its surplus.
+//! The tail cache's surplus is the write groups that it holds beyond its own limit, `tail_cache_bytes`.
 
 use corelog_base::io::memory::Memory;
 use corelog_base::io::time::Monotonic;
@@ -39,8 +39,8 @@ impl Log {
 
     /// Copies the limits that are shares of a shard's memory and disk.
     ///
-    /// If a share shrinks, memory in excess of the new share is not taken away, but the log does not reuse that memory
-    /// once it is freed. The producer table's limit applies from the next epoch on.
+    /// If a share shrinks, the log keeps the memory that exceeds the new share, but does not reuse that memory once it
+    /// is freed. The producer table's limit applies from the next epoch on.
     pub fn take_shares_of(&mut self, other: &LogConfig) {
         self.common.config.take_shares_of(other);
     }

@@ -1,12 +1,12 @@
 //! The methods of [`Log`]. They forward each call from the shard to the log's components, in the right order. No other
-//! module knows `Log`.
+//! module refers to `Log`.
 //!
 //! Each component, such as the `Writer` or the `Cleaner`, is a field of `Log`. A handler or context borrows the
 //! components that one kind of work needs, and borrows mutably only those that it may change. This file builds the
 //! handlers and contexts.
 //!
 //! Read `events` first: it handles disk completions and the work that follows every event. `start`, `tick` and `stop`
-//! have the other sequences.
+//! contain the other sequences.
 
 mod append;
 mod bucket;

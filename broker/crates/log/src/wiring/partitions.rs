@@ -17,8 +17,8 @@ impl Log {
         }
     }
 
-    /// Lets a partition's batches use the disk reserve, because they hold consumer group state. The state partitions of
-    /// queues do not need this call.
+    /// Lets a partition's batches use the disk reserve, because they hold consumer group state. This call is not needed
+    /// for a queue's state partition.
     pub fn set_holds_state(&mut self, partition: PartitionId) {
         self.partitions.ensure(partition).holds_state = true;
     }

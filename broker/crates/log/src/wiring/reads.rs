@@ -85,8 +85,8 @@ impl Log {
         self.reads.position_of(self.writer.cache(), self.partitions.get(partition)?, base)
     }
 
-    /// Reads the bytes at these file positions, without validating them, from the segment that contains the given
-    /// offset. The result has one piece, or is [`Read::Failed`]. Returns `None` if that offset is not read from the
+    /// Reads the bytes at these file positions in the segment that contains the given offset. The bytes are not
+    /// validated. The result has one piece, or is [`Read::Failed`]. Returns `None` if that offset is not read from the
     /// disk.
     pub fn read_extent(
         &mut self,
@@ -118,7 +118,7 @@ impl Log {
             return self.lifecycle.is_recovered().then_some(ColdSource::Bucket);
         }
 
-        // Use loads only while the log is running. A log that is not running has no ticks, and nothing would remove
+        // Use loads only while the log is running. A log that is not running has no ticks, so nothing would remove
         // fetched batches from the read-ahead cache.
         let is_running = self.lifecycle.is_running() && self.common.failure.is_none();
         (is_running && is_only_on_disk(partition, offset)).then_some(ColdSource::Disk)
@@ -188,7 +188,7 @@ impl Log {
         self.reads.loading_bytes()
     }
 
-    /// The time since which the oldest unread batches from this source have been waiting for a reader.
+    /// When the oldest unread batches from this source began waiting for a reader.
     pub fn unread_since(&self, source: ColdSource) -> Option<Monotonic> {
         match source {
             ColdSource::Disk => self.reads.read_ahead().unread_since(),
@@ -204,12 +204,13 @@ impl Log {
         }
     }
 
-    /// Drops the disk batches that have already been fetched, and that were kept in case a second reader wants them.
+    /// Drops the batches that were loaded from the disk and have already been fetched. They were kept in case a second
+    /// reader wanted them.
     pub fn drop_fetched_batches(&mut self, memory: &mut dyn Memory) {
         self.reads.read_ahead_mut().drop_fetched(memory, 0);
     }
 
-    /// Finds the first offset from `start` on whose append time is at or after `time`, in ms since the Unix epoch.
+    /// Finds the first offset, at or after `start`, whose append time is at least `time` (in ms since the Unix epoch).
     pub fn offset_at_time(
         &mut self,
         io: &mut Io<'_>,
@@ -235,8 +236,8 @@ impl Log {
         reads.find_time(&mut cx, at, start, time)
     }
 
-    /// Uses only the index to find an offset below which no record passes the filter. The caller reads from there and
-    /// checks the records. `Found(None)` means that no record passes.
+    /// Finds an offset such that no record below it passes the filter. Only the index is used, so the caller must read
+    /// from that offset and check the records. `Found(None)` means that no record passes.
     pub fn skip_by_timestamp(&mut self, io: &mut Io<'_>, mut filter: TimestampFilter) -> Lookup {
         if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
             return Lookup::Failed;
@@ -273,8 +274,8 @@ impl Log {
         reads.read_lane(&mut cx, from, bytes_max, pieces)
     }
 
-    /// Reads the checkpoint at the beginning of the log. It serves as a snapshot for a follower that needs entries
-    /// which this log has already dropped. The result is like that of [`Self::read_lane`], with a single entry, and
+    /// Reads the checkpoint at the beginning of the log. If a follower needs entries that this log has already dropped,
+    /// this checkpoint serves as its snapshot. The result is like that of [`Self::read_lane`], with a single entry, and
     /// both `from` and `end` are the log's first LSN.
     pub fn read_snapshot(&mut self, io: &mut Io<'_>) -> LaneRead {
         if !self.lifecycle.is_recovered() || self.lifecycle.is_closing() {
@@ -387,12 +388,12 @@ impl Log {
     }
 }
 
-/// Whether a read contains transactional batches that were evicted while it waited for the disk. The lane may have
-/// dropped the aborted ranges for those batches by now, so the reader has to read them again from the bucket, which still
-/// has the ranges.
+/// Whether a read contains transactional batches that were evicted while the read was waiting for the disk. The lane
+/// may have dropped the aborted ranges for those batches by now, so the reader has to read them again from the bucket,
+/// which still has the ranges.
 fn has_evicted_transaction(cx: &ReadContext<'_, '_>, pieces: &[Piece]) -> bool {
-    // A batch below the announced local start counts as evicted, because the latest lane checkpoint has moved it to the
-    // bucket.
+    // A batch below the announced local start counts as evicted, because the latest lane checkpoint says that it is
+    // served from the bucket.
     let is_evicted = |(header, entry): (EntryHeader, &[u8])| {
         let partition = cx.partitions.get(header.partition);
         BatchFlags::of(&entry[ENTRY_HEADER_BYTES..]).is_transactional()

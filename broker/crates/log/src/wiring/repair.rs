@@ -1,4 +1,4 @@
-//! The repair interface for the shard, which asks which entry is missing and supplies another replica's copy.
+//! The repair interface for the shard. The shard asks which entry is missing, and supplies another replica's copy.
 //!
 //! Two components may be waiting for such a copy. Normally `crate::repair` overwrites the damaged entry in place. But
 //! if the two replicas have cleaned the entry differently, the cleaner has to rewrite the whole segment to insert the
@@ -65,14 +65,14 @@ impl Log {
         }
     }
 
-    /// The missing entry that the repair waits for, and its header if that is readable.
+    /// The missing entry that the repair is waiting for, together with the entry's header if that is readable.
     pub fn missing_entry(&self) -> Option<(Lsn, Option<EntryHeader>)> {
         let in_rewrite = self.cleaner.rewrite().and_then(|rewrite| rewrite.missing_entry());
         in_rewrite.map(|lsn| (lsn, None)).or_else(|| self.damage.repair()?.missing_entry())
     }
 
-    /// An entry from the write group that is being rebuilt, which readers cannot reach yet. Returns the whole entry, or
-    /// only its header if the body is lost.
+    /// An entry from the write group that is being rebuilt. Readers cannot reach that group yet. Returns the whole
+    /// entry, or only its header if the body is lost.
     pub fn salvaged_entry(
         &self,
         memory: &dyn Memory,
@@ -174,8 +174,8 @@ impl Log {
         } else {
             self.damage.continue_repair(cx, &self.tail, |repair, _| repair.give_up())
         };
-        // Either no in-place repair was waiting for an entry, or the log may no longer write, so abandon the repair. If
-        // the repair has a disk request in flight, it ends when that request completes.
+        // Abandon the repair, because either no in-place repair was waiting for an entry, or the log is no longer
+        // allowed to write. If the repair has a disk request in flight, the repair ends when that request completes.
         if given_up.is_none() {
             self.damage.abandon_repair(io.memory);
         }

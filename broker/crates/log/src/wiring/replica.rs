@@ -2,12 +2,12 @@
 //! lane in these ways:
 //!
 //! - After startup the log is **dormant**: it serves all entries up to the first missing range, and writes nothing.
-//!   [`Log::readable_end`] and [`Log::acked_bound`] report where it ends. Entries after the missing range are neither
-//!   served nor truncated.
+//!   [`Log::readable_end`] and [`Log::acked_bound`] report where the log ends. Entries after the missing range are
+//!   neither served nor truncated.
 //! - [`Log::resume`] begins a new segment; [`Log::start_at`] does so after a truncation. The segment's header is the
 //!   only durable record of three things: the truncation, the accepted epoch, and an upper bound on the acknowledged
 //!   entries that this replica has lost and not yet copied again.
-//! - A follower copies entries from its leader ([`Log::append_copy`]). A leader appends them, after
+//! - A follower copies entries from its leader ([`Log::append_copy`]). A leader appends new entries, after
 //!   [`Log::begin_epoch`].
 //! - An entry that is durable here is not yet committed. [`Log::set_committed`] sets the commit index.
 //!
@@ -37,8 +37,9 @@ impl Log {
         self.replica.watch_commits();
     }
 
-    /// Returns the partitions with newly committed entries since the last call, and the bytes of these entries. The
-    /// list is empty until [`Self::watch_commits`] has been called. A partition may occur more than once.
+    /// Returns the partitions in which entries were committed since the last call, together with the size of those
+    /// entries in bytes. The list is empty until [`Self::watch_commits`] has been called. A partition may occur more
+    /// than once.
     pub fn take_newly_committed(&mut self) -> Vec<(PartitionId, u32)> {
         self.replica.take_newly_committed()
     }
@@ -74,8 +75,8 @@ impl Log {
         let before = self.tail.epochs.last();
         assert!(before < epoch);
 
-        // Pending log start requests and the followers' compaction progress date from an earlier leadership, so the new
-        // leader starts without them.
+        // Pending log start requests date from an earlier leadership, and so does the followers' compaction progress.
+        // The new leader therefore discards both.
         self.retention.clear_wanted();
         self.compactor.set_purged_by_followers(Lsn(0));
 
@@ -115,8 +116,8 @@ impl Log {
         self.readable_end().max(unreplaced).max(damaged)
     }
 
-    /// Upper bound of the entries that are unreadable, or lost and not replaced yet. Returns `None` if there are none,
-    /// and `u64::MAX` if the bound is unknown.
+    /// Upper bound of the entries that are either unreadable, or lost and not yet replaced. Returns `None` if there are
+    /// no such entries, and `u64::MAX` if the bound is unknown.
     pub fn unreadable_end(&self) -> Option<Lsn> {
         let unreplaced = self.replica.unreplaced().map(|bound| bound.end);
         unreplaced.max(self.damage.first_corrupt().map(|_| self.tail.durable_end))
@@ -135,8 +136,8 @@ impl Log {
         self.replica.step_down();
     }
 
-    /// Called when a client is waiting for the followers to have the last entry in memory. The entry may then be sent
-    /// at the next turn, even if its write group stays open.
+    /// Called when a client is waiting for the last entry to reach the followers' memory. The entry may then be sent at
+    /// the next turn, even if its write group stays open.
     pub fn replicate_early(&mut self) {
         if let Some(open) = self.writer.open_mut() {
             open.request_offer();
@@ -164,8 +165,8 @@ impl Log {
         self.replica.accepted()
     }
 
-    /// The epochs with entries in this log, each with the LSN of its first entry, ascending. The epochs of dropped
-    /// entries are left out, except for the last one.
+    /// The epochs that have entries in this log, in ascending order, each with the LSN of its first entry. Of the
+    /// epochs whose entries were dropped, only the last one is included.
     pub fn epoch_list(&self) -> &[(Epoch, Lsn)] {
         self.tail.epochs.list()
     }
@@ -215,8 +216,8 @@ impl Log {
                 self.follow_decision(&header, io.memory.piece(rest));
             }
 
-            // A write group that starts with a copied entry lingers for more entries before it is written. If a client
-            // is waiting, `flush_now` below cancels the linger.
+            // A write group that starts with a copied entry lingers before it is written, so that more entries can
+            // accumulate. If a client is waiting, `flush_now` below cancels the linger.
             if let Some(open) = self.writer.open_mut()
                 && open.entry_count > entries
             {

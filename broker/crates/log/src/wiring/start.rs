@@ -3,8 +3,8 @@
 //! ```text
 //! read the manifest ─ recover ─ [dormant] ─ prepare a segment ─ first write group and manifest durable
 //! ```
-//! A replicated log stays dormant (readable, but accepting no entries) until its replica says where to continue, unless
-//! that was already specified at startup.
+//! A replicated log stays dormant (readable, but accepting no entries) until its replica specifies where to continue,
+//! unless that position was already given at startup.
 //!
 //! A replica may have lost entries that it had acknowledged. Until it has copied them again, `unreplaced` is an upper
 //! bound on their position.
@@ -28,14 +28,14 @@ impl Log {
 
     /// Like [`Self::start`], but truncates the entries from LSN `resume.at` on, and continues the log there.
     /// [`LogEvent::Recovered`] is sent when everything in `resume` is durable. If the log is not readable that far, or
-    /// has accepted a later epoch, it stays dormant, and the report says so.
+    /// has accepted a later epoch, it stays dormant, and the recovery report says so.
     pub fn start_at(&mut self, io: &mut Io<'_>, resume: Resume) {
         assert!(self.common.config.replicated);
         self.begin_recovery(io, Some(resume), None);
     }
 
-    /// Like [`Self::start_at`], but the log begins with `snapshot` instead of the entries on disk. Their space is freed
-    /// once the first segment of the new log is durable.
+    /// Like [`Self::start_at`], but the log begins with `snapshot` instead of the entries on disk. The space of those
+    /// entries is freed once the first segment of the new log is durable.
     ///
     /// # Panics
     /// If `resume` does not continue where the snapshot ends.
@@ -45,8 +45,8 @@ impl Log {
         self.begin_recovery(io, Some(resume), Some(Box::new(snapshot)));
     }
 
-    /// Starts recovery. If given, `resume` is the position at which the log has to continue, and `snapshot` replaces
-    /// everything on disk.
+    /// Starts recovery. If `resume` is given, the log must continue at that position. If `snapshot` is given, it
+    /// replaces everything on disk.
     fn begin_recovery(
         &mut self,
         io: &mut Io<'_>,
@@ -101,8 +101,8 @@ impl Log {
         }
     }
 
-    /// Applies the result of recovery. A replicated log may now wait for its role; any other log prepares its first
-    /// segment.
+    /// Applies the result of recovery. A replicated log may then have to wait until it learns its role. Any other log
+    /// prepares its first segment.
     fn on_recovered(&mut self, now: Monotonic, recovered: Recovered) {
         self.partitions.count_gone();
         self.producers = recovered.producers;
@@ -143,15 +143,14 @@ impl Log {
         }
     }
 
-    /// Called when recovery is done. The log stays dormant, or prepares its first segment if it knows where to
-    /// continue.
+    /// Called when recovery is done. If the log knows where to continue, it prepares its first segment. Otherwise it
+    /// stays dormant.
     fn on_replica_recovered(&mut self, resume: Option<Resume>) {
         self.replica.on_recovered(&mut self.partitions, self.tail.next_lsn);
         if let Some(resume) = resume {
             if resume.accepted < self.replica.accepted() {
-                // The caller asks to resume in an older epoch than this log has accepted. The log
-                // cannot stay dormant instead: recovery has already left out the entries from
-                // `resume.at` on.
+                // The caller asks to resume in an epoch that is older than the log's accepted epoch. Staying dormant is
+                // not an option, because recovery has already left out the entries from `resume.at` on.
                 self.common.fail(LogFailure::Recovery);
                 return;
             }
@@ -188,7 +187,7 @@ impl Log {
             return;
         }
         if self.common.config.replicated {
-            // A replica's first write group holds only its own checkpoint, which has no LSN, so fsyncing that group
+            // A replica's first write group holds only a local checkpoint, which has no LSN. So fsyncing that group
             // does not advance the durable LSN. Check the durable file position instead.
             let active = self.segments.active();
             let is_begun =

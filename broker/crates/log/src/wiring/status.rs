@@ -65,10 +65,11 @@ impl Log {
         self.cleaner.space(&self.segments, live)
     }
 
-    /// The in-flight disk request that is delaying the next segment, if a rejected append is waiting for that segment.
+    /// If a rejected append is waiting for the next segment, returns the in-flight disk request that is delaying that
+    /// segment.
     pub fn awaited_segment(&self) -> Option<OpId> {
         // `preparation` is the request that prepares the next file, or that writes zeros into the active one. A roll
-        // waits for either.
+        // has to wait in both cases.
         self.common.preparation().filter(|_| self.refused.needs_segment())
     }
 

@@ -1,7 +1,7 @@
 //! Sequences the background work that reclaims space. On each tick, normally once a second:
 //!
-//! 1. Each replica counts its expired bytes, and picks up the results of a compaction scan, which are the records that
-//!    may be removed.
+//! 1. Each replica counts its expired bytes, and picks up the results of a compaction scan (the records that may be
+//!    removed).
 //! 2. The leader appends new log starts, and a lane checkpoint.
 //! 3. Each replica chooses segments to drop or to rewrite.
 //!
@@ -53,8 +53,8 @@ impl Log {
         cleaner.drop_unused(&mut cx);
         self.segments.count_expired(&mut self.partitions);
 
-        // A rewrite reads its segments twice, and both passes must see the same scan results, so the compactor gets no
-        // tick during a rewrite.
+        // A rewrite reads its segments twice, and both passes must see the same scan results. So the compactor's tick
+        // is skipped during a rewrite.
         let config = &self.common.config;
         let is_committed = self.replica.is_checkpoint_committed(config, &self.tail);
         if self.cleaner.rewrite().is_none() {
@@ -77,7 +77,7 @@ impl Log {
         // must therefore be committed first.
         let may_decide = self.replica.may_decide() && self.lifecycle.is_running() && is_committed;
         if may_decide && self.common.config.has_topics() {
-            // Log starts go first, because they need little space and do not wait for the next checkpoint to be due.
+            // Log starts go first, because they need little space and need not wait until the next checkpoint is due.
             let time = self.checkpoints().follow_clock(io);
             if self.append_log_starts(io, time).is_ok() {
                 self.append_lane_checkpoint(io, time);
@@ -111,15 +111,15 @@ impl Log {
         self.uploads().yield_to_purges(now);
         // Lane checkpoints are normally spaced out, but two cases cannot wait. The first is that group and queue state
         // is using up the disk reserve. The second is that a restore point or a nearly full disk is waiting for an
-        // upload, which takes effect only once a lane checkpoint names its root.
+        // upload. An upload takes effect only once a lane checkpoint names the new root.
         let is_urgent = self.checkpoint_schedule.is_due_for_state(&self.segment_sizes())
             || self.uploader.is_root_urgent(&self.common, self.view());
         if self.checkpoint_schedule.is_paused(now) && !is_urgent {
             return;
         }
 
-        // A half-full transaction table starts a purge, which compacts away aborted records. Expired aborted ranges are
-        // dropped first, so that they do not trigger a purge.
+        // When the transaction table is half full, a purge starts and compacts away aborted records. Expired aborted
+        // ranges are dropped first, so that they do not trigger a purge.
         if self.tail.transactions.is_crowded(&self.common.config) {
             self.tail.transactions.drop_expired(&self.partitions);
         }

@@ -47,8 +47,8 @@ impl Log {
         batch: &ProducerInfo,
         sender: &Account,
     ) -> Result<(), AppendError> {
-        // A stored batch has no field for its sender. So the leader names the sender in a separate entry before the
-        // batch, unless replicas can find the right producer entry without that announcement.
+        // A stored batch has no field for its sender. So the leader announces the sender in a separate entry before the
+        // batch. It omits the announcement if replicas can find the right producer entry without it.
         let Some(owner) = self.producers.owner_to_announce(batch, sender, &self.tail.transactions)
         else {
             return Ok(());
@@ -105,8 +105,8 @@ impl Log {
         self.append_for_transaction(io, entry)
     }
 
-    /// Appends a transaction entry or marker. Like group state, these entries may use the disk reserve. Otherwise an
-    /// open transaction on a full disk would block the compaction that frees space.
+    /// Appends a transaction entry or marker. Like group state, these entries may use the disk reserve. Otherwise, on a
+    /// full disk, an open transaction would block the compaction that frees space.
     fn append_for_transaction(
         &mut self,
         io: &mut Io<'_>,

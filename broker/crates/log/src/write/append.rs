@@ -24,7 +24,7 @@ use crate::step::{AppendError, Appended, Body, Io, NO_PARTITION, NewEntry};
 use crate::store::reserve::ReserveAccess;
 use crate::store::segment::Indexed;
 
-/// An entry to append, which has not been assigned an LSN and an offset yet.
+/// An entry to append. It has no LSN or offset yet.
 #[derive(Clone, Copy, Debug)]
 pub struct EntrySpec<'a> {
     pub kind: EntryKind,
@@ -121,7 +121,7 @@ impl Appender<'_> {
                 if partition.deleted {
                     return Err(AppendError::UnknownPartition);
                 }
-                // Group and queue state may use the disk reserve, until only the cleaner's part of it is left.
+                // Group and queue state may use the disk reserve, until only the cleaner's part of the reserve is left.
                 if partition.holds_state && !self.is_reserve_spent() {
                     access = ReserveAccess::State;
                 }
@@ -141,8 +141,8 @@ impl Appender<'_> {
             self.common.counters.commits_regrown += 1;
         }
 
-        // Copying verifies the body, and is the last step that can reject it. A rejected entry uses no LSN and no
-        // offset.
+        // The body is verified during the copy, which is the last step that can reject the entry. A rejected entry
+        // consumes neither an LSN nor an offset.
         let mut body_crc =
             group.copy_body(io.memory, body, entry.crc_checked).ok_or(AppendError::CorruptBody)?;
 
@@ -180,8 +180,8 @@ impl Appender<'_> {
         Ok(Appended { lsn, partition_at, base_offset, epoch, append_time })
     }
 
-    /// Adds an entry, which starts at `start` in the open write group, to the index, the tail cache and its partition.
-    /// `at` is the partition's index, if the entry is a batch.
+    /// Registers an entry with the index, the tail cache and the entry's partition. The entry begins at `start` in the
+    /// open write group. If the entry is a batch, `at` is the partition's index.
     pub fn register_entry(
         &mut self,
         memory: &dyn Memory,
@@ -281,8 +281,8 @@ impl Appender<'_> {
             self.write_write_group(io);
         }
 
-        // A final, empty write group records that the entries before it were fsynced, so that recovery treats damage in
-        // them as corruption rather than a torn write.
+        // A final, empty write group records that the entries before it were fsynced. Recovery then treats damage in
+        // those entries as corruption rather than a torn write.
         if self.writer.is_idle() && self.writer.has_unattested() {
             self.write_padding(io);
         }

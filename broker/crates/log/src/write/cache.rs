@@ -3,7 +3,8 @@
 //! limit. The limit counts the capacity of the slots, not the bytes in them.
 //!
 //! The shard may lend idle memory to the cache. Durable write groups beyond the limit then stay as surplus until the
-//! shard evicts them. A write group without records for consumers is still evicted as soon as it is the oldest.
+//! shard evicts them. However, a write group that has no records for consumers is evicted as soon as it becomes the
+//! oldest.
 
 use std::collections::VecDeque;
 
@@ -36,7 +37,7 @@ pub struct CachedWriteGroup {
     pub len: u32,
     pub first_lsn: Lsn,
     pub end_lsn: Lsn,
-    /// The new end of the partition after each batch in the write group.
+    /// For each batch in the write group, the new end of that batch's partition.
     pub partition_ends: Vec<PartitionEnd>,
     /// File position just after the write group.
     pub end_position: u64,

@@ -2,8 +2,8 @@
 //! about slots or disks, so that its tests can prove the rule.
 //!
 //! A write group goes through `Writing → Written → Flushing → Durable`. An fsync of a file covers exactly those write
-//! groups in the file that were `Written` when it was issued. Write groups complete in order: the durable LSN advances
-//! over a contiguous prefix, even when the segment rolls and two files are being fsynced.
+//! groups in the file that were `Written` when the fsync was issued. Write groups complete in order: the durable LSN
+//! advances over a contiguous prefix, even when the segment rolls and two files are being fsynced.
 
 use std::collections::VecDeque;
 
@@ -13,9 +13,9 @@ use corelog_base::limits::WRITE_GROUPS_IN_FLIGHT_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 
-/// Maximum number of concurrent fsyncs. Each fsync covers the writes that completed since the previous one was issued.
-/// A limit of two was too low: large write groups had to wait for earlier fsyncs to finish before their own could be
-/// issued.
+/// Maximum number of concurrent fsyncs. Each fsync covers the writes that completed since the previous fsync was
+/// issued. A limit of two was too low: large write groups had to wait for earlier fsyncs to finish before their own
+/// fsync could be issued.
 const FLUSHES_IN_FLIGHT_MAX: usize = WRITE_GROUPS_IN_FLIGHT_MAX;
 
 /// Progress of a write group.
@@ -105,12 +105,12 @@ impl Pipeline {
         }
     }
 
-    /// Whether any write group in this file is not yet durable.
+    /// True if this file has a write group that is not yet durable.
     pub fn is_in_flight(&self, file: FileId) -> bool {
         self.flights.iter().any(|flight| flight.file == file)
     }
 
-    /// The fsync to issue now, if any. It must cover the oldest write group that no fsync covers yet.
+    /// The fsync to issue now, if any. It must cover the oldest write group that is not covered by an fsync yet.
     pub fn next_flush(&mut self) -> Option<(u64, FileId)> {
         if self.flushes.len() == FLUSHES_IN_FLIGHT_MAX {
             return None;

@@ -1,6 +1,6 @@
-//! A follower's append path: copies a leader's entry unchanged, with its LSN, offset, epoch and time.
+//! A follower's append path. It copies a leader's entry unchanged, including the LSN, offset, epoch and time.
 //!
-//! The bytes come from the network, so each entry is checked to be intact and to continue this log.
+//! The bytes come from the network, so the follower checks that each entry is intact and continues this log.
 
 use corelog_base::io::memory::Piece;
 use corelog_base::limits::{FRAME_BYTES_HARD, REPLICATION_WINDOW_BYTES};
@@ -15,9 +15,9 @@ use crate::format::{epoch_start, is_possible};
 use crate::step::{AppendError, Body, CopyError, Io, ProducerInfo};
 use crate::store::reserve::ReserveAccess;
 
-/// Maximum bytes of the leader's records that a follower copies into the disk reserve. This is enough for the records
-/// that the leader appended before it learned that the follower's disk is full. A follower that is further behind stops
-/// at this limit, to leave the reserve to other lanes.
+/// A follower copies at most this many bytes of the leader's records into the disk reserve. This is enough for the
+/// records that the leader appended before it learned that the follower's disk is full. A follower that is further
+/// behind stops at this limit, to leave the reserve to other lanes.
 const COPIES_RESERVED_BYTES_MAX: u64 = 2 * REPLICATION_WINDOW_BYTES as u64;
 
 impl Appender<'_> {
@@ -53,8 +53,8 @@ impl Appender<'_> {
         };
         let is_marker =
             || BatchFlags::of(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..]).is_control();
-        // Batches that hold consumer group or queue state, as well as transaction markers, may use more of the disk
-        // reserve than ordinary records.
+        // Transaction markers, and batches that hold consumer group or queue state, may use more of the disk reserve
+        // than ordinary records.
         let is_state =
             at.is_some_and(|at| self.partitions.list[at as usize].holds_state || is_marker());
         let (access, bytes_expected) =
@@ -73,8 +73,8 @@ impl Appender<'_> {
         let len = header.body_len as usize;
         let body = Body::Piece(Piece::new(piece.slot, start, len));
         let body_crc = write_group.copy_body(io.memory, body, false);
-        // When no replica can read an entry, a repair replaces its body with a placeholder. That body matches its own
-        // CRC, but not the original CRC in the header.
+        // When no replica can read an entry, a repair replaces the entry's body with a placeholder. The placeholder
+        // matches its own CRC, but not the original CRC in the header.
         let is_lost = body_crc.is_some_and(|crc| crc != header.body_crc)
             && header.is_lost(&io.memory.piece(piece)[ENTRY_HEADER_BYTES..][..len]);
         let is_sound = body_crc == Some(header.body_crc) || is_lost;
@@ -110,8 +110,7 @@ impl Appender<'_> {
         Ok(header)
     }
 
-    /// Derives the same state from a copied entry as the leader did, since this follower may be the
-    /// next leader.
+    /// Derives from a copied entry the same state that the leader derived, since this follower may be the next leader.
     fn on_copied(&mut self, header: &EntryHeader, body: &[u8]) {
         match header.kind {
             EntryKind::Batch => {

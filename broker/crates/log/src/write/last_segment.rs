@@ -1,6 +1,6 @@
-//! Speeds up the next startup. Startup has to scan every segment without a footer to the end of its file. It scans the
-//! active segment twice, and the prepared segment once. So a log that stops for a restart first rolls to a tiny last
-//! segment, and writes the missing footers.
+//! Speeds up the next startup. If a segment has no footer, startup has to scan its whole file. Startup scans the active
+//! segment twice, and the prepared segment once. So a log that stops for a restart first rolls to a tiny last segment,
+//! and writes the missing footers.
 //!
 //! ```text
 //! replace the prepared segment with a tiny one ─ roll ─ write its checkpoint ─ write the footers
@@ -23,7 +23,7 @@ pub enum LastSegment {
 }
 
 impl LastSegment {
-    /// Takes the next step. Called once all entries are durable. If no disk request is in flight afterwards, shutdown
+    /// Takes the next step. Called once all entries are durable. If the step leaves no disk request in flight, shutdown
     /// continues.
     pub fn advance(self, appender: &mut Appender<'_>, io: &mut Io<'_>) -> Self {
         match self {

@@ -12,8 +12,8 @@ use crate::step::{AppendError, Common};
 use crate::store::reserve::ReserveAccess;
 use crate::store::segments::Segments;
 
-/// The condition that rejected appends are waiting for. When it is met, [`crate::LogEvent::Room`] tells the caller to
-/// retry.
+/// The condition that rejected appends are waiting for. When the condition is met, [`crate::LogEvent::Room`] tells the
+/// caller to retry.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum WaitingFor {
     /// No append is waiting.
@@ -77,8 +77,8 @@ impl RefusedAppends {
                 matches!(access, ReserveAccess::State | ReserveAccess::ActiveSegmentOnly);
             self.shortage =
                 self.shortage.max(if is_state { Shortage::State } else { Shortage::Records });
-            // If an earlier append was rejected with `Busy`, keep waiting for the writer, so that the caller of that
-            // append retries and learns that the disk is full.
+            // If an earlier append was rejected with `Busy`, keep waiting for the writer. The caller of that append
+            // will then retry and learn that the disk is full.
             if self.waiting_for == WaitingFor::Nothing {
                 self.waiting_for = WaitingFor::DiskSpace;
             }
@@ -97,8 +97,8 @@ impl RefusedAppends {
         }
     }
 
-    /// Whether the rejected appends may be retried now. They will either succeed, or fail for another reason that their
-    /// callers need to learn. `is_writer_ready` means that another write group may be written.
+    /// Whether the rejected appends may be retried now. A retry will either succeed, or fail with a different error
+    /// that the caller needs to see. `is_writer_ready` means that another write group may be written.
     pub fn take_retry(
         &mut self,
         common: &Common,

@@ -54,8 +54,8 @@ impl Appender<'_> {
 
         let may_use_reserve = access.allows_new_segments();
         let sizes = self.segment_sizes();
-        // `size` is the minimum size of a regular segment. On a full disk, a segment in the reserve is tried first with
-        // size `preferred`, and then with size `reserved`.
+        // `size` is the minimum size of a regular segment. On a full disk, the log tries to allocate a segment from the
+        // reserve, first of size `preferred` and then of size `reserved`.
         let size = sizes.with_entry(bytes);
         let preferred = sizes.with_entry(bytes_expected);
         // Producers' batches cannot use a segment in the disk reserve, so such a segment only has to be large enough
@@ -108,8 +108,8 @@ impl Appender<'_> {
         self.writer.on_activated(prepared.written_bytes);
         self.segments.activate(prepared, self.tail.next_lsn);
         self.manifest.on_segments_changed();
-        // Schedule a retention check. With the additional segment, the oldest segment may exceed the size limit, and
-        // can expire once the new checkpoint is durable.
+        // Schedule a retention check. The additional segment may push the oldest one beyond the size limit. The oldest
+        // segment can then expire once the new checkpoint is durable.
         self.ticks.tick_before(io.now.monotonic + LOOK_AFTER_ROLL);
         self.common.events.push_back(LogEvent::Rolled { first_lsn: self.tail.next_lsn });
 

@@ -1,5 +1,5 @@
 //! Finds space for the next entry: in the open write group, in a new write group, or in the next segment. If there is
-//! none, the entry is rejected, never queued.
+//! no space, the entry is rejected, never queued.
 
 use corelog_protocol::entry::entry_bytes;
 
@@ -27,8 +27,8 @@ impl Appender<'_> {
             let Some(active) = self.segments.active() else { break };
             let has_next = self.segments.preparer.has_next();
 
-            // A segment in the disk reserve is closed to new records until a regular next segment shows that the disk
-            // has space again.
+            // A segment in the disk reserve is closed to new records until a regular next segment is ready, which
+            // proves that the disk has space again.
             let is_closed = access == ReserveAccess::None && active.is_reserved;
             if is_closed && !has_next {
                 break;
@@ -43,15 +43,15 @@ impl Appender<'_> {
                 continue;
             }
 
-            // The segment must keep space for its footer. While no next segment is ready, the active segment also keeps
-            // space for the log start entries that free up a full disk.
+            // The active segment must keep space for its footer. Until the next segment is ready, it also keeps space
+            // for the log start entries that free up a full disk.
             let len = begun.map_or(WRITE_GROUP_HEADER_BYTES, |write_group| write_group.len) + bytes;
             let takes_all = access == ReserveAccess::All || has_next;
             let kept_for_log_starts = if takes_all { 0 } else { self.log_start_reserve_bytes() };
             let footer = active.footer_bound(self.partitions.live_count(), self.tail.epochs.len());
             let end = active.position + blocks(len as u64) + kept_for_log_starts + blocks(footer);
-            // The entry fits in the file. A full index ends the segment early, but only if the next segment is ready,
-            // so appends never wait because of the index.
+            // The entry fits in the file. If the index is full, the segment is sealed early, but only if the next
+            // segment is ready. So appends never wait because of the index.
             if end <= active.file_bytes && !(has_next && active.is_index_full()) {
                 self.writer.ensure_open(io, active.position, self.tail.next_lsn);
                 return Ok(());
@@ -72,7 +72,7 @@ impl Appender<'_> {
         Err(self.refused.refuse(self.common, self.segments, has_room, access))
     }
 
-    /// Bytes to keep free at the end of the active segment while no next segment is ready. The space is for log start
+    /// Bytes to keep free at the end of the active segment until the next segment is ready. The space is for log start
     /// entries: only retention can free a full disk, and to do so it has to append such an entry.
     fn log_start_reserve_bytes(&self) -> u64 {
         let parts = self.segments.sealed().front().map_or(0, |oldest| oldest.parts.len());

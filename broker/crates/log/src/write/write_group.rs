@@ -16,8 +16,8 @@ use super::cache::PartitionEnd;
 use crate::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use crate::step::Body;
 
-/// Once a write group has this many bytes that were not offered yet, the leader writes it instead of offering it to
-/// followers. An offer costs one copy per follower.
+/// Once a write group has accumulated this many bytes that have not been offered to followers, the leader writes the
+/// group instead of offering it. An offer costs one copy per follower.
 const OFFER_BYTES_MAX: usize = 64 << 10;
 
 /// A write group that still accepts entries.
@@ -34,28 +34,28 @@ pub struct OpenWriteGroup {
     pub entry_count: u32,
     /// Number of LSNs that the entries use.
     lsn_count: u32,
-    /// Deadline for the write, as long as no client is waiting for any of the entries. If `None`, the group is written
-    /// as soon as possible.
+    /// The deadline for the write. It applies only while no client is waiting for any of the entries. If `None`, the
+    /// group is written as soon as possible.
     pub linger_until: Option<Monotonic>,
     /// If other requests are queued at the disk, the shard may hold a small write group open until this time, even if a
-    /// client is waiting for it.
+    /// client is waiting for the group.
     pub held_until: Option<Monotonic>,
     /// CRC32C over the header CRCs of all entries, in order.
     digest: Crc,
-    /// The new end of the partition after each batch in the write group.
+    /// For each batch in the write group, the new end of that batch's partition.
     pub partition_ends: Vec<PartitionEnd>,
     offer: Offer,
 }
 
-/// The entries of an open write group that may be sent to followers before it is written.
+/// The entries of an open write group that may be sent to followers before the group is written.
 #[derive(Debug)]
 struct Offer {
     end: OfferEnd,
     /// The value of `end` before the offer was last extended. A follower that keeps up reads its next entries from that
     /// position.
     previous_end: OfferEnd,
-    /// Whether the offer should be extended, because a client is waiting for the followers to receive an entry that is
-    /// not offered yet.
+    /// Whether the offer should be extended. Set when a client is waiting for an entry to reach the followers, and that
+    /// entry has not been offered yet.
     is_due: bool,
 }
 
@@ -120,8 +120,9 @@ impl OpenWriteGroup {
         self.entry_count > 0
     }
 
-    /// Copies the body into the slot, leaving space for its header, and returns the body's CRC. Returns `None` and
-    /// changes nothing if the body does not match its CRC. Call `make_room` before and `push` after.
+    /// Copies the body into the slot, leaving space for the entry's header, and returns the body's CRC. Returns `None`
+    /// and changes nothing if the body does not match its CRC. Call `make_room` before this method, and `push` after
+    /// it.
     pub fn copy_body(
         &mut self,
         memory: &mut dyn Memory,
@@ -166,7 +167,7 @@ impl OpenWriteGroup {
         u32::from_be_bytes([batch[0], batch[1], batch[2], batch[3]])
     }
 
-    /// Adds the header of the entry whose body was just copied. Returns where the entry starts in the slot.
+    /// Adds the entry header for the body that was just copied. Returns the entry's start position in the slot.
     pub fn push(&mut self, memory: &mut dyn Memory, header: &EntryHeader) -> usize {
         invariant!(self.len + header.entry_bytes() <= self.capacity, "`make_room` comes first");
         let start = self.len;
@@ -209,7 +210,7 @@ impl OpenWriteGroup {
         self.offer.is_due
     }
 
-    /// Offers all entries so far to the followers, if a client is waiting for that.
+    /// Offers all entries so far to the followers, if a client is waiting for the followers to receive them.
     pub fn extend_offer(&mut self) {
         if self.offer.is_due {
             let end = OfferEnd { lsn: self.end_lsn(), position: self.len };

@@ -1,11 +1,11 @@
 //! Writes write groups to disk. The open write group accumulates entries until it is written. It then stays in the
-//! pipeline until an fsync has made it durable, and in the tail cache for readers.
+//! pipeline until an fsync has made it durable. The tail cache also keeps it for readers.
 //!
 //! Each write group header records the current durable end, so that recovery treats damage below that LSN as corruption
 //! rather than a torn write. An idle lane writes a padding write group just for that purpose.
 //!
-//! While no client is waiting for its fsync, the open write group lingers for more entries. Its entries can also be
-//! offered to followers before it is written.
+//! The open write group lingers to accumulate more entries, as long as no client is waiting for the fsync. The group's
+//! entries can also be offered to followers before the group is written.
 
 use corelog_base::invariant;
 use corelog_base::io::disk::{DiskDone, DiskRequest, FileId};
@@ -26,12 +26,12 @@ use crate::store::segments::Segments;
 pub struct Writer {
     /// The write group that is accepting entries, and is not written yet.
     open: Option<OpenWriteGroup>,
-    /// Write groups from the time they are written until they are durable.
+    /// The write groups that have been written but are not yet durable.
     pipeline: Pipeline,
     cache: TailCache,
     forecast: SizeForecast,
     zero_fill: ZeroFill,
-    /// Whether there are entries whose durability is not yet recorded in any write group header on disk.
+    /// True if the durability of some entries has not yet been recorded in a write group header on disk.
     unattested: bool,
     /// When to write a padding write group, which records that the latest entries are durable.
     padding_due: Option<Monotonic>,
@@ -63,7 +63,7 @@ impl Writer {
         self.open.as_mut()
     }
 
-    /// Whether no write group is open or in flight.
+    /// True if there is neither an open write group nor one in flight.
     pub fn is_idle(&self) -> bool {
         self.open.is_none() && self.pipeline.is_empty()
     }
@@ -72,13 +72,13 @@ impl Writer {
         !self.pipeline.is_empty()
     }
 
-    /// Whether any write group in this file is not durable yet.
+    /// True if this file has a write group that is not yet durable.
     pub fn is_in_flight(&self, file: FileId) -> bool {
         self.pipeline.is_in_flight(file)
     }
 
     /// Whether all of a segment's write groups are durable. The durable LSN alone cannot show this, because local
-    /// entries take no LSN.
+    /// entries have no LSN.
     pub fn has_flushed(&self, tail: &Tail, sealed: &SealedSegment) -> bool {
         sealed.end_lsn <= tail.durable_end && !self.is_in_flight(sealed.file)
     }
@@ -87,8 +87,8 @@ impl Writer {
         self.zero_fill.is_in_flight()
     }
 
-    /// When a padding write group is due, or the open write group stops waiting. Returns [`Monotonic::NEVER`] if
-    /// neither will happen.
+    /// The next time at which a padding write group is due or the open write group stops waiting. Returns
+    /// [`Monotonic::NEVER`] if neither will happen.
     #[inline]
     pub fn deadline(&self) -> Monotonic {
         let or_never = |time: Option<Monotonic>| time.unwrap_or(Monotonic::NEVER);
@@ -111,7 +111,7 @@ impl Writer {
             && self.zero_fill.allows_write_until(end)
     }
 
-    /// Returns false while an append may have to wait for write groups or for a zero-fill write in flight.
+    /// Returns false while an append may have to wait for in-flight writes: either write groups or a zero-fill.
     pub fn is_ready(&self, config: &LogConfig, segments: &Segments) -> bool {
         self.has_room(config) && !(segments.needs_roll() && self.is_zero_filling())
     }
@@ -141,7 +141,7 @@ impl Writer {
         config.gather_bytes * self.pipeline.len()
     }
 
-    /// Whether a small write group is due and would be the only one in flight.
+    /// True if a small write group is due, and no other group is in flight.
     #[inline]
     pub fn is_small_write_group_due(&self, config: &LogConfig) -> bool {
         self.pipeline.is_empty()
@@ -333,9 +333,9 @@ impl Writer {
             self.delay_padding(common, io.now.monotonic);
         }
 
-        // The cache may exceed its limit by using the shard's idle memory, which helps consumers that are behind. Only
-        // write groups with records for consumers are kept this way. Otherwise a busy work queue would fill the cache
-        // with a block for every lease and every response of the last few seconds.
+        // The cache may exceed its limit by using the shard's idle memory, which helps consumers that are behind. A
+        // write group is kept this way only if it has records for consumers. Otherwise a busy work queue would fill the
+        // cache, with one block for every lease and every response in the last few seconds.
         let config = &common.config;
         self.evict(io.memory, partitions, |bytes, oldest| {
             let stays_as_surplus = config.keeps_cache_surplus && oldest.has_records();
@@ -376,7 +376,7 @@ impl Writer {
         self.unattested
     }
 
-    /// Records that the entries so far need no more padding write groups.
+    /// Records that the existing entries do not need another padding write group.
     pub fn cancel_padding(&mut self) {
         self.unattested = false;
         self.cancel_padding_timer();
@@ -391,7 +391,7 @@ impl Writer {
         self.padding_due = Some(now + common.config.idle_padding_after);
     }
 
-    /// Whether the lane has been idle for a while, so that a padding write group should record that the last entries
+    /// True if the lane has been idle for a while, and a padding write group should now record that the last entries
     /// are durable.
     pub fn is_padding_due(&mut self, common: &Common, now: Monotonic) -> bool {
         if !self.unattested {

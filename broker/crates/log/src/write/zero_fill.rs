@@ -7,8 +7,8 @@
 //! Writing a write group over zeros is a plain overwrite (69 µs). Writing it into space that is only allocated also
 //! makes the file system update its metadata (157 µs). `broker/docs/internals/decisions/0002` has the measurements.
 //!
-//! The disk may reorder writes in flight, so a write group that would overlap the fill waits for it, and so does a
-//! roll.
+//! The disk may reorder writes in flight, so a write group waits for the fill if the two would overlap. A roll also
+//! waits for the fill.
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest};
 
@@ -16,8 +16,8 @@ use crate::format::blocks;
 use crate::step::{Common, Io, LogFailure, Purpose};
 use crate::store::segment::ActiveSegment;
 
-/// Bytes of zeros per write, but at most a quarter of the segment. All records that arrive during a fill wait for it,
-/// so a fill is sized to take only about as long as a write group.
+/// Bytes of zeros per write. A fill is also capped at a quarter of the segment. All records that arrive during a fill
+/// have to wait for it, so a fill is sized to take only about as long as a write group.
 const FILL_BYTES: u64 = 128 << 10;
 /// The next fill starts when fewer than this many bytes of zeros are left.
 const AHEAD_BYTES_MIN: u64 = 256 << 10;
@@ -45,9 +45,9 @@ impl ZeroFill {
         active: &ActiveSegment,
         open_bytes: usize,
     ) {
-        // Leave space for the next small write group before the fill, so that this write group does not have to wait
-        // for the fill. The distance also protects recovery: a power failure may tear a sector of the fill, and a torn
-        // sector right after the last write group would look like a lost write group.
+        // Start the fill far enough ahead to leave space for the next small write group, so that the group does not
+        // have to wait for the fill. This margin also protects recovery: a power failure may tear a sector of the fill,
+        // and a torn sector right after the last write group would look like a lost write group.
         let margin_bytes =
             blocks((open_bytes + common.config.fill_write_group_bytes_max + 1) as u64);
         let position = self.end.max(active.position + margin_bytes);

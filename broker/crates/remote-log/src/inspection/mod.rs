@@ -1,12 +1,13 @@
-//! An inspection checks that all objects referenced by the lanes' current roots and by restore points exist. It then
-//! sweeps the bucket, deleting the objects that no restore point needs.
+//! An inspection looks up every object that is referenced by a lane's current root or by a restore point, to check that
+//! the object exists. The inspection then sweeps the bucket, deleting the objects that are not needed by any restore
+//! point.
 //!
 //! The sweep is based on the oldest retained restore point. An object is deleted if that restore point does not
-//! reference it, and if the object's number shows that it was written no later than the restore point's root. No later
-//! root can reference such an object either; see [`Root`].
+//! reference it, and if the object's number shows that it was written no later than the restore point's root. Later
+//! roots cannot reference such an object either; see [`Root`].
 //!
 //! The bucket holds the only copy of old records, so nothing is deleted while a current root or the newest restore
-//! point has a defect. Nothing is deleted in a lane with an unreadable root or catalog either.
+//! point has a defect. Likewise, nothing is deleted in a lane that has an unreadable root or catalog.
 
 mod survey;
 
@@ -46,7 +47,7 @@ pub struct Defect {
     pub is_lost: bool,
 }
 
-/// Disjoint, non-adjacent offset ranges. Maps each partition and start offset to the exclusive end of the range.
+/// Disjoint, non-adjacent offset ranges. Maps each (partition, start offset) pair to the exclusive end of the range.
 #[derive(Debug, Default)]
 pub struct LostOffsets(BTreeMap<(PartitionId, Offset), Offset>);
 
@@ -80,18 +81,18 @@ pub struct Controls {
     pub progress: Cell<Progress>,
     /// Whether the sweep may delete objects. Checked before each delete request.
     pub may_delete: Cell<bool>,
-    /// If set, a pack whose loss was accepted does not count as a defect, even if no repair has examined the pack.
+    /// If set, a pack that was accepted as lost does not count as a defect, even before a repair has examined it.
     pub trusts_accepted: Cell<bool>,
-    /// Nonces of the objects that have had a defect. Every inspection reads these objects, and adds any new defective
-    /// ones.
+    /// Nonces of the objects that have had a defect. Every inspection reads these objects, and adds any newly found
+    /// defective objects to the set.
     pub suspects: RefCell<BTreeSet<u64>>,
-    /// The catalogs whose packs a thorough inspection has read.
+    /// The catalogs whose packs have been read by a thorough inspection.
     verified: RefCell<BTreeSet<ObjectId>>,
 }
 
 #[derive(Debug)]
 pub struct Inspection {
-    /// The bucket handle, which also lists the packs whose loss the operator has accepted.
+    /// The bucket handle. It also lists the packs that the operator has accepted as lost.
     pub bucket: Bucket,
     pub claim: Claim,
     /// The newest restore point recorded in the metadata. `roots` holds the lanes' current roots.
@@ -118,12 +119,12 @@ pub struct Report {
     pub offsets: LostOffsets,
     /// Whether the newest restore point's own object is missing or damaged.
     pub lacks_newest_point: bool,
-    /// Nonces of the defective objects that only earlier restore points need. `incomplete_point` is the latest restore
-    /// point that is affected. Restore points are immutable, so a repair cannot fix these defects.
+    /// Nonces of the defective objects that are needed only by earlier restore points. `incomplete_point` is the latest
+    /// restore point that is affected. Restore points are immutable, so a repair cannot fix these defects.
     pub earlier_defects: Vec<u64>,
     pub incomplete_point: Option<PointId>,
-    /// The lanes that were swept completely. Each lane comes with the number of its latest erasure that is complete in
-    /// the bucket, meaning that none of the erased data remains there.
+    /// The lanes that were swept completely. Each lane comes with the number of its latest complete erasure. An erasure
+    /// is complete when none of the erased data remains in the bucket.
     pub erased: Vec<(LaneId, u64)>,
 }
 
@@ -181,7 +182,7 @@ impl Inspection {
         self.read_claim().await?;
         let mut points = point::list(&self.bucket).await?;
         // Ignore restore points that are newer than `newest`. This inspection does not check them, so they must not
-        // count as successors that let older ones expire.
+        // count as successors when older restore points are considered for expiry.
         points.retain(|point| point.id <= self.newest);
         let mut expired_count = self.expired_count(&points);
         while self.is_first_void(&points[expired_count..]).await? {
@@ -197,10 +198,10 @@ impl Inspection {
         for (folder, lanes) in by_folder {
             let survey = self.survey(folder, &lanes, &mut report).await?;
 
-            // Sweep only if this inspection has read the oldest retained restore point. It never reads the restore
-            // points of a previous owner of the bucket. This cluster may have been restored from one of that owner's
-            // older restore points, and then that owner's later restore points do not reference all the objects that
-            // this cluster needs.
+            // Sweep only if this inspection has read the oldest retained restore point. An inspection never reads the
+            // restore points of the bucket's previous owner. This cluster may have been restored from one of that
+            // owner's older restore points. In that case, the owner's later restore points do not reference all the
+            // objects that this cluster needs.
             if let Some(&(oldest, guide)) = lanes.last()
                 && kept.first().is_some_and(|first| first.id == oldest)
             {
@@ -243,7 +244,7 @@ impl Inspection {
             self.roots.keys().map(|folder| (*folder, Vec::new())).collect();
         for id in visited.into_iter().rev() {
             let Some(point) = point::find(&self.bucket, id).await? else {
-                // Suspects are identified by nonce. A restore point has none, so its number is used instead.
+                // Suspects are identified by nonce. A restore point has no nonce, so its number is used instead.
                 self.controls.suspects.borrow_mut().insert(id.number);
                 report.add_earlier(id, id.number);
                 report.lacks_newest_point |= id == self.newest;
@@ -256,8 +257,8 @@ impl Inspection {
         Ok(by_folder)
     }
 
-    /// Checks one lane's objects, from the current root back to the oldest restore point. Because of this order, a
-    /// defective object that several roots share is reported for the newest of them.
+    /// Checks one lane's objects, from the current root back to the oldest restore point. If several roots share a
+    /// defective object, this order attributes the defect to the newest of those roots.
     async fn survey(
         &self,
         folder: LaneFolder,
@@ -294,9 +295,9 @@ impl Inspection {
     fn expired_count(&self, points: &[ListedPoint]) -> usize {
         let successors_min = self.successors_min.max(1);
 
-        // Restore points are timestamped by the bucket's clock, so use the newest one's time if it is ahead of this
-        // broker's clock. Otherwise a slow broker clock would keep restore points for longer, and delay the erasures
-        // that wait for them to expire.
+        // Restore points are timestamped by the bucket's clock, so use the newest restore point's time if that is ahead
+        // of this broker's clock. Otherwise a slow broker clock would extend the life of restore points, and delay the
+        // erasures that wait for them to expire.
         let now = points.last().map_or(self.now, |newest| newest.written_at.max(self.now));
         let expired_before = Wall(now.0.saturating_sub_unsigned(self.points_kept_ms));
 
@@ -311,10 +312,10 @@ impl Inspection {
             .count()
     }
 
-    /// Whether the first restore point is the result of a delayed write, which reached the bucket after a later restore
-    /// point and after its own objects had been swept. The writer had already abandoned such a restore point, so it is
-    /// deleted even if it has too few successors. Timestamps alone do not prove this case, because copying the bucket
-    /// changes them.
+    /// Whether the first restore point is the result of a delayed write. Such a write reaches the bucket after a later
+    /// restore point, when the delayed restore point's objects have already been swept. The writer has abandoned that
+    /// restore point by then, so it is deleted even if it has too few successors. Timestamps alone do not prove a
+    /// delayed write, because they change when the bucket is copied.
     async fn is_first_void(&self, points: &[ListedPoint]) -> Result<bool, BucketError> {
         let Some((first, later)) = points.split_first() else { return Ok(false) };
         let is_late = later.iter().any(|next| next.written_at < first.written_at);
@@ -341,8 +342,8 @@ impl Inspection {
         self.controls.progress.set(progress);
     }
 
-    /// Deletes the expired restore points and the unused objects. Returns the lanes whose unused objects are all
-    /// deleted, each with its latest erasure.
+    /// Deletes the expired restore points and the unused objects. Returns the lanes in which all unused objects were
+    /// deleted, together with each lane's latest erasure.
     ///
     /// The sweep must not delete objects that a concurrent restore needs. A restore first claims the bucket and then
     /// chooses a restore point. The sweep first deletes the expired restore points and then checks for a new claim. So
@@ -373,7 +374,7 @@ impl Inspection {
         Ok(standing == Standing::Owner)
     }
 
-    /// Deletes objects as long as [`Controls::may_delete`] is set. Returns false if it was cleared.
+    /// Deletes objects as long as [`Controls::may_delete`] is set. Returns false if the flag was cleared.
     async fn delete(&self, names: impl Iterator<Item = String>) -> Result<bool, BucketError> {
         let mut names = names.map(String::into_boxed_str).peekable();
         while self.controls.may_delete.get() && names.peek().is_some() {

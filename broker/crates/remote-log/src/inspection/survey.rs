@@ -128,7 +128,7 @@ impl<'a> Survey<'a> {
         self.reached.extend(table.packs.iter().map(|pack| pack.object.id));
 
         // Even if the operator has accepted a pack's loss, keep reporting the pack until a repair has examined it. The
-        // repair first uploads any of its records that are still on disk.
+        // repair first uploads any of the pack's records that are still on disk.
         let is_lost = |pack: &PackRef| root.unreadable.contains(&pack.object.id.nonce);
         let is_given_up = |pack: &PackRef| {
             bucket.is_given_up(pack.object) && (is_lost(pack) || controls.trusts_accepted.get())

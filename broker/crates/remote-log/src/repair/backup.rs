@@ -17,11 +17,11 @@ use crate::{
     StoredPack, Table, intact_entries,
 };
 
-/// Rebuilds a backup's catalogs in memory from its packs, whose total size is `bytes`.
+/// Rebuilds a backup's catalogs in memory from the backup's packs. `bytes` is the total size of those packs.
 ///
 /// Returns `None` unless the newest packs add up to exactly that size and every transaction's outcome is known. The
-/// size must match because packs from an older backup could otherwise be mixed in, and bring back a deleted value
-/// without its tombstone.
+/// size must match because packs from an older backup could otherwise be mixed in, and those could bring back a deleted
+/// value without its tombstone.
 ///
 /// # Errors
 /// A bucket request fails.
@@ -77,7 +77,7 @@ pub async fn rebuild_backup(
     Ok(Some(catalogs))
 }
 
-/// Returns the backup's packs within this LSN range, newest first, until they add up to the given size.
+/// Returns the backup's packs within this LSN range, newest first. Stops when the packs add up to the given size.
 pub async fn find_packs(
     bucket: &Bucket,
     lineage: &Lineage,
@@ -122,8 +122,8 @@ pub async fn find_packs(
     Ok(packs)
 }
 
-/// The packs that the newest readable root lists in its remote log. They are not part of the backup, so the search does
-/// not have to download them.
+/// The packs in the remote log, according to the newest readable root. They are not part of the backup, so the search
+/// does not have to download them.
 async fn packs_of_remote_log(
     bucket: &Bucket,
     lineage: &Lineage,
@@ -143,7 +143,7 @@ async fn packs_of_remote_log(
 }
 
 /// Called when a renewal cannot read some batches from disk. Searches the old backup for copies with LSNs in `lsns`.
-/// Returns only the copies from one pack, namely those with the lowest LSNs. Aborted batches are omitted.
+/// Returns copies from only one pack: the one that holds the copies with the lowest LSNs. Aborted batches are omitted.
 ///
 /// # Errors
 /// A bucket request fails, or the root is unreadable.

@@ -1,6 +1,5 @@
-//! A repair builds a new root for a lane after objects were lost. The new root references no missing or damaged object,
-//! provided that the records still exist in other objects or on disk. A repair deletes nothing and can be rerun at any
-//! time.
+//! A repair builds a new root for a lane after objects were lost. If the records still exist in other objects or on
+//! disk, the new root references only intact objects. A repair deletes nothing and can be rerun at any time.
 //!
 //! | lost | recovered from |
 //! | --- | --- |
@@ -9,10 +8,10 @@
 //! | pack | its intact batches, another pack with the same batches, or the disks |
 //! | any part of the backup | a renewal from the disks |
 //!
-//! Offsets that remain unreadable stay listed, under a placeholder if their pack is unknown. Readers therefore wait at
-//! those offsets, inspections report them, and the next repair searches for them again. If the records are still on
-//! disk, the repair rewinds the partition: it removes the newest extents from the remote log, so that the lane uploads
-//! them again.
+//! Offsets that remain unreadable stay listed. If their pack is unknown, they are listed under a placeholder. Readers
+//! therefore wait at those offsets, inspections report them, and the next repair searches for them again. If the
+//! records are still on disk, the repair rewinds the partition: it removes the newest extents from the remote log, so
+//! that the lane uploads them again.
 //!
 //! Read `window` next, then `search` and `outcomes`. The model is described in `broker/testing/model/BUCKET.md`.
 
@@ -55,7 +54,7 @@ pub struct Repair {
     pub lineage: Lineage,
     pub root: ObjectRef,
     pub generation: u64,
-    /// The root contains no batch at or above this LSN.
+    /// All batches under the root are below this LSN.
     pub uploaded_end: Lsn,
     pub starts: LogStarts,
     /// The partitions with live records in the remote log. The repair never adds records of any other partition to a
@@ -65,7 +64,7 @@ pub struct Repair {
     pub suspects: BTreeSet<u64>,
 }
 
-/// The records of one partition that the remote log must have: those from `log_start` up to `remote_log_end`.
+/// One partition's records that the remote log must contain: those from `log_start` up to `remote_log_end`.
 #[derive(Debug)]
 pub struct Needed {
     pub log_start: Offset,
@@ -73,8 +72,8 @@ pub struct Needed {
     pub remote_log_end: Offset,
     /// The cleaner has not removed any batch at or above this offset.
     pub compacted_end: Offset,
-    /// Offset ranges that fall between two packs because the cleaner removed their batches before the upload, in
-    /// ascending order.
+    /// Offset ranges that fall between two packs because the cleaner removed their batches before the upload. The
+    /// ranges are in ascending order.
     pub holes: Vec<Range<Offset>>,
     /// The lane's aborted ranges. Includes every range whose marker is at or above `aborted_from`.
     pub aborted: Vec<AbortedRange>,
@@ -89,10 +88,10 @@ pub struct Repaired {
     pub root: Root,
     /// The new remote log end offsets of the partitions that were rewound.
     pub rewound: BTreeMap<PartitionId, Offset>,
-    /// Whether the root is missing records until the lane has renewed its backup.
+    /// If true, the root lacks some records until the lane has renewed its backup.
     pub needs_renewal: bool,
-    /// Whether the repaired root was derived from an earlier root, or lists different packs than before. If so, it may
-    /// reference erased data again.
+    /// Whether the repaired root was derived from an earlier root, or lists different packs than before. If so, the
+    /// repaired root may reference erased data again.
     pub has_other_packs: bool,
 }
 
@@ -118,8 +117,8 @@ struct Run<'a> {
     withheld: Vec<PackOffsets>,
     expired_losses: Vec<PackOffsets>,
     has_lost_catalog: bool,
-    /// The catalogs of the new remote log that are finished so far. The repair works from the newest catalog to the
-    /// oldest, because deciding a transactional batch requires the marker that comes after it.
+    /// The new remote log's catalogs that are finished so far. The repair works from the newest catalog to the oldest,
+    /// because a transactional batch's outcome depends on a marker that comes after the batch.
     remote_log: Vec<CatalogRef>,
     rewound: BTreeMap<PartitionId, Offset>,
     unreadable: BTreeSet<u64>,
@@ -196,8 +195,8 @@ impl Repair {
         }))
     }
 
-    /// Returns the newest readable root, as a starting point when the current root is lost. Returns an empty root if
-    /// there is none, or if that root does not list its open transactions.
+    /// Returns the newest readable root, as a starting point when the current root is lost. Returns an empty root if no
+    /// root is readable, or if the newest readable root does not list its open transactions.
     async fn earlier_root(&self, upload: &Upload, listing: &Listing) -> Result<Root, BucketError> {
         for id in listing.newest_first(ObjectKind::Root).filter(|id| self.lineage.contains(*id)) {
             if let Some(root) = Root::find(&upload.bucket, upload.folder, id).await? {
@@ -362,8 +361,8 @@ impl Run<'_> {
         window.store(self.upload, parts, &self.repair.starts).await
     }
 
-    /// Replaces as many unreadable pieces as possible and records the rest. `near` is an object written shortly after
-    /// the window's packs.
+    /// Replaces as many unreadable pieces as possible, and records the rest. `near` is an object that was written
+    /// shortly after the window's packs.
     async fn mend(&mut self, window: &mut Window, near: ObjectId) -> Result<(), BucketError> {
         let partitions = &self.repair.partitions;
         self.note_expired(window);
@@ -426,7 +425,7 @@ impl Run<'_> {
     }
 
     /// Truncates each partition's remote log at the first unreadable record that is still on disk, so that the lane
-    /// uploads the records from there on again. Returns the catalogs that were replaced.
+    /// uploads that record and all later ones again. Returns the catalogs that were replaced.
     async fn rewind(&mut self) -> Result<Vec<CatalogRef>, BucketError> {
         let mut replaced = Vec::new();
         while self

@@ -1,8 +1,8 @@
 //! Determines the outcomes of the transactional batches found by a search. Their aborted ranges were lost with the
 //! catalog, so the outcomes come from the transaction markers.
 //!
-//! A batch whose marker may be lost is withheld, meaning that it is treated as unreadable. Listing it could expose an
-//! aborted record, and hiding it could silently drop a committed one.
+//! If a batch's marker may be lost, the batch is withheld, which means that it is treated as unreadable. Listing the
+//! batch could expose an aborted record, and hiding it could silently drop a committed one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +25,7 @@ const PARTITIONS_AT_ONCE: usize = 32;
 /// Tracks one partition's transactions in offset order.
 #[derive(Debug, Default)]
 pub struct Outcomes {
-    /// For each producer, the batches waiting for its next marker, and their packs.
+    /// For each producer, the batches that are waiting for the producer's next marker, each with its pack.
     open: BTreeMap<ProducerId, Vec<(Offset, ObjectId)>>,
     /// The end offset of the last batch seen. `hole_end` is the end of the most recent range of offsets that the cleaner
     /// removed.
@@ -106,8 +106,8 @@ impl Scan<'_> {
                     ..Extent::of(&entry)
                 };
                 if withheld.contains(&extent.first) {
-                    // The batch is withheld, so list it as unreadable under the lost pack that originally held it. An
-                    // operator names that pack to accept the loss.
+                    // The batch is withheld, so list it as unreadable under the lost pack that originally held it. To
+                    // accept the loss, an operator has to name that pack.
                     let at = before.partition_point(|lost| lost.extent.next < extent.next);
                     pieces.extend(before[at].unreadable_part(extent.first..extent.next));
                 } else {
@@ -118,8 +118,8 @@ impl Scan<'_> {
         Ok(self)
     }
 
-    /// Whether a batch seen so far is still waiting for its transaction's marker, and the lane's own aborted ranges
-    /// cannot decide it.
+    /// True if a batch seen so far is still waiting for its transaction's marker, and the lane's own aborted ranges do
+    /// not show that batch's outcome.
     fn awaits_marker(&self) -> bool {
         !self.outcomes.open.is_empty() && self.outcomes.next < self.needed.aborted_from
     }
@@ -187,9 +187,9 @@ impl Outcomes {
     pub fn on_batch(&mut self, entry: &IntactEntry<'_>, pack: ObjectId, is_undecided: bool) {
         let offset = entry.header.base_offset;
         if offset > self.next {
-            // Some offsets are missing here, and compaction may have removed an abort marker among them. Compaction
-            // removes the aborted batches first, so the marker's batches cannot be in this pack, but an older pack may
-            // still have them. So the outcome of the open batches from other packs is unknown.
+            // Some offsets are missing here, and compaction may have removed an abort marker at one of them. Compaction
+            // removes the aborted batches before their marker, so those batches cannot be in this pack. But an older
+            // pack may still have them. So the outcome of the open batches from other packs is unknown.
             self.give_up(|other| other != pack);
             self.hole_end = offset;
         }
@@ -215,13 +215,13 @@ impl Outcomes {
             if first >= self.hole_end {
                 return self.aborted.push(AbortedRange { producer, first, last });
             }
-            // This batch precedes a hole. It may belong to an earlier transaction whose commit marker compaction has
-            // removed, so this abort does not necessarily apply to it.
+            // This batch precedes a hole. It may belong to an earlier transaction whose commit marker was compacted
+            // away, so this abort does not necessarily apply to the batch.
             self.undecided.push((producer, first));
         }
     }
 
-    /// Marks the open batches in these packs as undecided, because no later marker can settle their outcome.
+    /// Marks the open batches in these packs as undecided, because later markers cannot settle their outcome.
     pub fn give_up(&mut self, is_affected: impl Fn(ObjectId) -> bool) {
         self.open.retain(|producer, batches| {
             let affected = batches.extract_if(.., |(_, pack)| is_affected(*pack));
@@ -248,7 +248,7 @@ impl Outcomes {
         }
     }
 
-    /// Like [`Self::on_batch`], for a series of packs from which no abort marker is missing.
+    /// Like [`Self::on_batch`], for a series of packs that still has all of its abort markers.
     pub fn on_batch_of_backup(&mut self, entry: &IntactEntry<'_>, pack: ObjectId) {
         self.pass_hole(entry.header.base_offset);
         self.on_batch(entry, pack, true);

@@ -25,10 +25,10 @@ pub struct LostCatalogs {
 }
 
 impl LostCatalogs {
-    /// Returns catalogs that cover all offsets, or none if no pack is left.
+    /// Returns catalogs that cover all offsets. The result is empty if no pack is left.
     ///
-    /// A pack may be from an earlier backup, and contain values whose tombstones have since been removed, so batches
-    /// below their partition's `tombstone_end` count as lost.
+    /// A pack may be from an earlier backup, and may then contain values whose tombstones have since been removed. So
+    /// batches below their partition's `tombstone_end` count as lost.
     ///
     /// # Errors
     /// A bucket request fails.

@@ -11,8 +11,8 @@ use corelog_protocol::ids::Offset;
 use super::window::{Piece, Window};
 use crate::{Catalog, ObjectRef, Root, Upload, confirmed};
 
-/// Replaces the window's placeholders with the extents listed by `replaced`, a root that an earlier repair could not
-/// read in full.
+/// Replaces the window's placeholders with the extents that `replaced` lists. `replaced` is a root that an earlier
+/// repair could not read in full.
 pub async fn fill(
     Upload { bucket, folder, .. }: &Upload,
     window: &mut Window,
@@ -53,8 +53,8 @@ pub async fn fill(
                 }
                 is_used = true;
 
-                // The placeholder may end in the middle of the extent, because of a rewind or a batch that was found
-                // later.
+                // The placeholder may end in the middle of the extent, either because of a rewind or because a batch
+                // was found later.
                 let at = pieces.partition_point(|lost| lost.extent.next <= offsets.start);
                 piece.extent.next = offsets.end.min(pieces[at].extent.next);
                 let is_replaced = replace(pieces, offsets.start..piece.extent.next, Some(piece));

@@ -1,4 +1,5 @@
-//! Searches for copies of unreadable offsets. The candidates are the packs that have batches which no catalog lists.
+//! Searches for copies of unreadable offsets. A pack is a candidate if some of its batches are not listed in any
+//! catalog.
 //!
 //! These packs belonged to lost catalogs, or are left over from failed uploads or from before a repack. They contain
 //! only committed batches (I27), so any copy of an offset will do.
@@ -18,7 +19,7 @@ use crate::{
     Catalog, Extent, IntactEntry, Lineage, ObjectId, ObjectKind, PackRef, Upload, intact_entries,
 };
 
-/// The offsets of each partition in a pack.
+/// Each partition's offsets in a pack.
 type Contents = Vec<(PartitionId, Range<Offset>)>;
 
 pub struct Search {
@@ -44,7 +45,7 @@ impl Search {
         for (pack, extents) in catalog.packs().iter().zip(catalog.extents_by_pack()) {
             let listed_bytes: u64 = extents.iter().map(|(_, extent)| u64::from(extent.bytes)).sum();
             // Keep the pack as a candidate if the catalog has a placeholder. The pack may have been truncated when it
-            // was listed, and the placeholder may stand for the batches in its missing end.
+            // was listed, and the placeholder may stand for the batches that were cut off.
             if listed_bytes == u64::from(pack.object.bytes)
                 && !catalog.packs().iter().any(PackRef::is_placeholder)
             {
@@ -53,7 +54,7 @@ impl Search {
         }
     }
 
-    /// Reads candidates until no piece is unreadable, starting with those closest to `near`.
+    /// Reads candidates, starting with those closest to `near`, until all pieces are readable.
     pub async fn fill(
         &mut self,
         upload: &Upload,

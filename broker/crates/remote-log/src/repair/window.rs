@@ -1,6 +1,6 @@
-//! A [`Window`] holds part of the remote log in memory while a repair modifies it, and then turns it back into
-//! catalogs. It covers one damaged catalog or several consecutive lost ones, as a list of pieces: extents paired with
-//! their packs.
+//! A [`Window`] holds part of the remote log in memory while a repair modifies it, and is then converted back into
+//! catalogs. A window covers one damaged catalog or several consecutive lost ones. It consists of pieces, and each
+//! piece is an extent paired with its pack.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -66,7 +66,7 @@ impl Piece {
 }
 
 impl Window {
-    /// Adds those extents of the next catalog whose partition and end offset satisfy the predicate.
+    /// Adds the next catalog's extents, but only those whose partition and end offset satisfy the predicate.
     pub fn add(&mut self, catalog: &Catalog, is_wanted: impl Fn(PartitionId, Offset) -> bool) {
         for (pack, mut extents) in catalog.packs().iter().zip(catalog.extents_by_pack()) {
             extents.retain(|(partition, extent)| is_wanted(*partition, extent.next));
@@ -92,8 +92,8 @@ impl Window {
         pieces.insert(at, piece);
     }
 
-    /// Adds placeholder pieces for the offsets in this range that follow the partition's last piece. Known compaction
-    /// holes are skipped.
+    /// Adds placeholder pieces for those offsets that are in this range and come after the partition's last piece.
+    /// Known compaction holes are skipped.
     pub fn add_unknown(
         &mut self,
         partition: PartitionId,
@@ -146,8 +146,8 @@ impl Window {
     }
 
     /// Reads a pack and, if it is damaged, copies its intact batches to new packs. If an operator later accepts the
-    /// loss of the damaged pack, the acceptance covers only the batches that are unreadable now, even if the damage has
-    /// spread in the meantime.
+    /// loss of the damaged pack, the acceptance covers only the batches that were unreadable during this check, even if
+    /// the damage has spread since.
     pub async fn check_pack(
         &mut self,
         upload: &mut Upload,
@@ -183,7 +183,7 @@ impl Window {
                     self.insert(partition, lost);
                 }
                 // Start a new pack after lost offsets. If a pack's offsets had a hole, a later search would assume that
-                // compaction had removed them.
+                // compaction had removed the missing offsets.
                 if copy.end_of(partition).is_some_and(|end| end != header.base_offset) {
                     copies.push(std::mem::take(&mut copy));
                 }
@@ -263,8 +263,8 @@ impl Window {
     }
 }
 
-/// Groups the pieces by pack, keeping each partition's offsets in ascending order. A pack appears twice if another pack
-/// holds offsets between two of its pieces.
+/// Groups the pieces by pack, keeping each partition's offsets in ascending order. A pack appears twice if two of its
+/// pieces are separated by offsets from another pack.
 fn in_order(pieces: BTreeMap<PartitionId, Vec<Piece>>) -> Vec<StoredPack> {
     // Placeholders sort last, so that a single placeholder entry can collect the pieces of all partitions.
     let key = |pack: PackRef| {

@@ -86,7 +86,7 @@ impl Replica {
     }
 
     /// Tells the leader of an older epoch that it has been deposed. That leader may be cut off from both the controller
-    /// and its successor. Without this message, its idle consumers would wait forever.
+    /// and its successor. Without this message, the deposed leader's idle consumers would wait forever.
     pub(super) fn tell_if_deposed(&mut self, leader: BrokerId, epoch: Epoch) {
         let promised = self.vote.promised;
         if epoch < promised && self.pending_vote.is_none() && !self.is_failed() {

@@ -1,9 +1,9 @@
 //! Handles damage and stalls on a replica's own disk. A leader steps down in favor of a follower that has every
 //! committed entry. A follower truncates its log and fetches the entries again.
 //!
-//! This file also covers the other case in which a replica drops entries: the leader's log starts beyond the replica's
-//! end, so the replica installs the leader's snapshot. Entries that can be repaired in place never get here; see
-//! `shard/src/lanes/replication/repair.rs`.
+//! This file also covers the other case in which a replica drops entries: the leader's log starts beyond the end of the
+//! replica's log, so the replica installs the leader's snapshot. Entries that can be repaired in place never get here;
+//! see `shard/src/lanes/replication/repair.rs`.
 
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::{LaneLog, Resume};
@@ -14,7 +14,7 @@ use crate::action::Action;
 use crate::log_match::LeaderAnnounce;
 
 impl Replica {
-    /// Whether this replica is the leader and a follower has fsynced every committed entry.
+    /// True if this replica is the leader, and one of its followers has fsynced every committed entry.
     pub fn has_complete_follower(&self) -> bool {
         self.leader().is_some_and(|leader| {
             leader.voting_followers().any(|other| other.durable >= leader.committed)
@@ -50,9 +50,9 @@ impl Replica {
         }
     }
 
-    /// Called when the leader sends a snapshot because its log starts beyond this log's end. Returns true if this log
-    /// lacks entries below the leader's start, in which case this log is dropped and restarted from the snapshot.
-    /// `first` and `end` are the bounds of the leader's log.
+    /// Called when the leader sends a snapshot because the leader's log starts beyond the end of this log. Returns true
+    /// if this log lacks entries below the start of the leader's log. In that case this log is dropped and restarted
+    /// from the snapshot. `first` and `end` are the bounds of the leader's log.
     ///
     /// Nothing is lost by this. All entries below the start of the leader's log were committed, including any that this
     /// replica acknowledged, and the snapshot replaces them.

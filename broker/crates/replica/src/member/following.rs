@@ -41,7 +41,8 @@ impl Replica {
             {
                 follower
             }
-            // The leader may not know that this replica has restarted. This response makes it announce itself again.
+            // The leader may not know that this replica has restarted. This response makes the leader announce itself
+            // again.
             ReplicaRole::Fenced if epoch >= self.vote.promised && self.announced.is_none() => {
                 self.actions.push_back(Action::Send {
                     to: from,
@@ -72,8 +73,8 @@ impl Replica {
         false
     }
 
-    /// Takes only the commit index from a message whose entries have to wait. A follower with a full disk needs the
-    /// commit index to free space.
+    /// Applies only the commit index from a message, because the message's entries have to wait. A follower whose disk
+    /// is full needs the commit index in order to free space.
     pub fn on_entries_held(&mut self, from: BrokerId, epoch: Epoch, committed: Lsn) {
         if let ReplicaRole::Following(follower) = &mut self.role
             && (follower.leader, follower.epoch) == (from, epoch)
@@ -96,8 +97,8 @@ impl Replica {
         }
     }
 
-    /// Called when there is disk space again after entries from the leader were dropped because the disk was full.
-    /// Requests those entries again.
+    /// Called when disk space is available again. Requests the leader's entries that were dropped while the disk was
+    /// full.
     pub fn on_disk_room(&mut self, log: &impl LaneLog) {
         self.request_entries(log);
     }
@@ -131,7 +132,7 @@ impl Replica {
     }
 
     /// Whether this replica, as a follower, serves consumers that accept any replica. It must be following in the
-    /// latest epoch, so that its log matches the leader's, and its commit index must be recent.
+    /// latest epoch, which ensures that its log matches the leader's. Its commit index must also be recent.
     pub fn serves_as_follower(&self, now: Monotonic) -> bool {
         match &self.role {
             ReplicaRole::Following(follower) => {

@@ -45,8 +45,8 @@ impl Replica {
         }
     }
 
-    /// The `Append` message for a follower, with entries from `first` on or with none. Assumes that the caller sends
-    /// it.
+    /// Builds the `Append` message for a follower. The message carries either the entries from `first` on, or no
+    /// entries. Assumes that the caller sends the message.
     pub fn append_message(
         &mut self,
         to: BrokerId,

@@ -1,5 +1,5 @@
-//! A leader's progress reports to the controller, sent once a second, and immediately when a follower catches up or
-//! falls behind.
+//! A leader's progress reports to the controller. A report is sent once a second, and also immediately when a follower
+//! catches up or falls behind.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::lane_log::LaneLog;

@@ -11,8 +11,8 @@
 //! ```text
 //! A, B, C → A, C, D     D learns │ D has caught up: appends pause │ D has all, and so has a quorum of A, C, D: next epoch
 //! ```
-//! So the lane tolerates as many lost replicas after the change as before it, and also at the moment of the change,
-//! because every entry is on a quorum of the new set and on each new replica. The two sets may differ in size.
+//! At the moment of the change, every entry is on a quorum of the new set and on each new replica. So the lane
+//! tolerates as many lost replicas during and after the change as before it. The two sets may differ in size.
 
 use corelog_base::io::time::Monotonic;
 use corelog_base::lane_log::LaneLog;
@@ -27,8 +27,7 @@ use crate::report::LaneReport;
 impl Replica {
     /// Whether appends are accepted: this replica serves as leader, and no transfer has paused them.
     pub fn accepts_batches(&self) -> bool {
-        // A lane that has shrunk to one replica accepts batches again only once it has reopened as a single-replica
-        // lane.
+        // A lane that has shrunk to one replica does not accept batches until it has reopened as a single-replica lane.
         let has_shrunk_to_one = self.view.previous_set_counts && self.view.members.len() == 1;
         self.serving_epoch()
             .is_some_and(|epoch| self.transfer_in(epoch).is_none() || self.is_awaiting_learners())
@@ -66,7 +65,7 @@ impl Replica {
         brokers.clone_into(&mut self.unfit);
     }
 
-    /// Called on each tick. Sets a reassignment's learners, pauses appends for it, and resends the report that a
+    /// Called on each tick. Sets the learners and pauses appends for a reassignment. Also resends the report that a
     /// transfer is ready.
     pub(super) fn advance_transfer(&mut self, log: &impl LaneLog, now: Monotonic) {
         let ReplicaRole::Leading(leader) = &mut self.role else { return };
@@ -142,7 +141,7 @@ impl Replica {
         let is_draining = self.is_draining;
         let must_not_lead = is_draining || self.is_switching_disk || leader.is_disk_full;
         let is_fit = |id: &BrokerId| !self.unfit.contains(id);
-        // Giving up the leadership is more urgent than a reassignment that is waiting for its learners.
+        // Transferring leadership takes priority over a reassignment that is still waiting for its learners.
         let is_urgent = must_not_lead && self.is_awaiting_learners();
         if !leader.is_serving() || self.transfer_in(epoch).is_some() && !is_urgent {
             return;
@@ -154,7 +153,7 @@ impl Replica {
         let has_room = |id: &BrokerId| is_follower(id, |follower| !follower.disk.is_full());
         let mut candidates = self.view.members.clone();
         if must_not_lead {
-            // Followers with free disk space come first. Followers with a full disk qualify only if the broker is
+            // Followers with free disk space come first. Followers with a full disk qualify only if this broker is
             // draining.
             candidates.retain(|id| is_follower(id, |follower| follower.caught_up_since.is_some()));
             candidates.retain(|id| is_draining || has_room(id));

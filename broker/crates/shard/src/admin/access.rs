@@ -27,7 +27,7 @@ const CPU_QUOTA_NEEDS_UPGRADE: Refusal = Refusal::new(
     "the cpu-percent quota needs cluster version 4: see `corelog cluster upgrade`",
 );
 
-/// Rejects a request about users or ACL rules in a cluster without a cluster key, regardless of the state of its
+/// Rejects a request about users or ACL rules if the cluster has no cluster key, regardless of the state of the
 /// metadata.
 pub(crate) fn check_enabled(cx: &Cx<'_>, request: &AdminRequest) -> Result<(), Refusal> {
     let needs_key = match request {
@@ -47,7 +47,7 @@ pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusa
     table(cx)?;
     change.edits.iter().try_for_each(|edit| check_certificate_name(cx, edit))?;
 
-    // A broker running an earlier release could not read the command.
+    // A broker running an earlier release would be unable to read the command.
     let is_of_version_4 = |edit: &AccessEdit| {
         use QuotaKind::CpuPercent;
         matches!(
@@ -62,8 +62,8 @@ pub(crate) fn change(cx: &Cx<'_>, change: AccessChange) -> Result<Change, Refusa
     Ok(Change::Access { edits: change.edits, now: cx.now.wall })
 }
 
-/// Rejects a new ACL rule, member or quota for a name that no certificate can have. An existing rule, member or quota
-/// for such a name can still be removed.
+/// Rejects a new ACL rule, member or quota if its name cannot appear in any certificate. An existing rule, member or
+/// quota for such a name can still be removed.
 fn check_certificate_name(cx: &Cx<'_>, edit: &AccessEdit) -> Result<(), Refusal> {
     let Some(principal) = edit.principal() else { return Ok(()) };
     let is_new =
@@ -134,7 +134,7 @@ struct Page {
 }
 
 impl Page {
-    /// Returns the page's converted entries, and whether the list has more.
+    /// Returns the page's entries after conversion, and whether the list has more entries.
     fn cut<T, U>(&self, list: impl Iterator<Item = T>, convert: impl Fn(T) -> U) -> (Vec<U>, bool) {
         let mut rest = list.skip(self.skip);
         let entries = rest.by_ref().take(self.entries_max).map(convert).collect();

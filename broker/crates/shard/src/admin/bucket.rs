@@ -1,5 +1,5 @@
-//! An operator's requests about the bucket. The metadata decides whether a change is valid, but gives no reason. So
-//! common mistakes are detected here, where the error can say what to do next.
+//! An operator's requests about the bucket. The metadata decides whether a change is valid, but does not say why it
+//! rejects one. So common mistakes are detected here, where the error can say what to do next.
 
 use corelog_api::Refusal;
 use corelog_base::limits::CLUSTER_VERSION_0_5;

@@ -1,4 +1,5 @@
-//! The confirmed view, together with the brokers that are alive. Shard 0 responds, since it has a link to every broker.
+//! The confirmed view, together with the brokers that are alive. Shard 0 handles this request, since it has a link to
+//! every broker.
 
 use std::sync::Arc;
 
@@ -9,16 +10,16 @@ use crate::Cx;
 use crate::observe::health::HealthExchange;
 use crate::wire::Links;
 
-/// A broker that is not alive counts as recently seen until it has been silent for this long. librdkafka forgets a
-/// coordinator that it has not used for the same time. `without_topics` in the Kafka Metadata handler explains why that
-/// matters.
+/// A broker that is not alive counts as recently seen until it has been silent for this long. This is also the time
+/// after which librdkafka forgets an unused coordinator. `without_topics` in the Kafka Metadata handler explains why
+/// that matters.
 const RECENT: Nanos = Nanos::from_secs(15 * 60);
 
 /// Builds the reply. Another broker counts as alive if either condition holds:
 /// - Its link is up, and its health reports have not stopped. The link alone proves little, because the link of a
 ///   paused or cut-off broker stays up for a minute.
-/// - It leads a replicated lane. The controller would have fenced a dead leader, and clients may reach a broker that
-///   this broker cannot.
+/// - It leads a replicated lane. The controller would have fenced a dead leader, and clients may be able to reach a
+///   broker that is unreachable from here.
 pub(crate) fn reply(cx: &Cx<'_>, links: &Links, health: &mut HealthExchange) -> Reply {
     let mut live_brokers = links.brokers_up();
     live_brokers.retain(|broker| !health.has_fallen_silent(*broker, cx.now.monotonic));

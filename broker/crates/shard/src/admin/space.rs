@@ -1,4 +1,4 @@
-//! Space requests: disk usage by category and by topic, and the operator's control for pausing the cleaner.
+//! Space requests. They report disk usage by category and by topic, and let the operator pause the cleaner.
 //!
 //! Each shard reports its own lanes. The shard that received the request adds up the reports (see `route`).
 
@@ -26,7 +26,8 @@ const GROWTH_PERIOD: Nanos = Nanos::from_millis(5 * 60_000);
 /// A sentinel id that no topic has.
 const NO_TOPIC: TopicId = TopicId(u32::MAX);
 
-/// Chooses a page of topics that fills at most half a frame, and has no more partitions than one topic may have.
+/// Chooses a page of topics. The page fills at most half a frame, and its total partition count stays within the limit
+/// for a single topic.
 pub(crate) fn page(cx: &Cx<'_>, request: Space) -> SpacePage {
     let from = request.topics_from.unwrap_or(NO_TOPIC);
     let count_max = TOPIC_LIST_MAX.min(cx.config.frame_bytes_max / 2 / size_of::<TopicSpace>());
@@ -125,7 +126,7 @@ impl DiskSpace {
         }
     }
 
-    /// Describes each data directory, with this shard's replicas of `partitions`.
+    /// Describes each data directory, and lists this shard's replicas of `partitions` in it.
     pub fn report_directories(
         &self,
         cx: &Cx<'_>,
@@ -200,8 +201,8 @@ fn lasting_growth(before: &DirectorySpace, now: &DirectorySpace, is_cleaner_paus
     let live = i128::from(now.live) - i128::from(before.live);
     let dead = i128::from(now.dead) - i128::from(before.dead);
 
-    // The cleaner rewrites segments that are at most half live (I16). A trickle of records creates mostly dead
-    // segments, since each write group is padded to a block.
+    // The cleaner rewrites segments that are at most half live (I16). A trickle of records creates segments that are
+    // mostly dead, since each write group is padded to a block.
     if dead >= live && !is_cleaner_paused { live } else { live + dead }
 }
 

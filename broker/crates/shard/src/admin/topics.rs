@@ -58,7 +58,8 @@ const FACTOR_ABOVE_REPLICAS: Refusal = Refusal::new(
 const TOPIC_PENDING: Refusal =
     Refusal { message: "the internal topic is being created", ..NOT_LEADER };
 
-/// Returns one page of topics, sorted by name. Topics that the subject may not describe do not count towards the page.
+/// Returns one page of topics, sorted by name. Topics that the subject is not allowed to describe do not count towards
+/// the page.
 pub(crate) fn list(
     cx: &Cx<'_>,
     subject: &Subject,
@@ -116,7 +117,7 @@ pub(crate) fn internal_topic_on_demand(cx: &Cx<'_>, name: &str) -> Option<Change
     })
 }
 
-/// Returns `None` unless this cluster has an internal topic with this name.
+/// Returns `None` if this name does not belong to one of this cluster's internal topics.
 fn internal_settings(cx: &Cx<'_>, name: &str) -> Option<TopicSettings> {
     match name {
         GROUPS_TOPIC => Some(TopicSettings::unlimited(GROUP_HOMES)),
@@ -129,7 +130,7 @@ fn internal_settings(cx: &Cx<'_>, name: &str) -> Option<TopicSettings> {
     }
 }
 
-/// Returns the change that creates or alters a topic, within the share of the subject's account.
+/// Returns the change that creates or alters a topic. The change must stay within the share of the subject's account.
 pub(crate) fn change(cx: &Cx<'_>, subject: &Subject, edit: TopicEdit) -> Result<Change, Refusal> {
     let change = uncharged_change(cx, subject, edit)?;
     Ok(Rights::new(subject, cx.view.state()).within_share(change))
@@ -196,14 +197,14 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
     })
 }
 
-/// Checks the permission to use a pool. The request's declaration requires this permission too, but that check may have
-/// used an older view, in which the topic did not exist yet.
+/// Checks the permission to use a pool. The permission was already checked through the request's declaration, but that
+/// check may have used an older view, in which the topic did not exist yet.
 fn require_pool_right(cx: &Cx<'_>, subject: &Subject) -> Result<(), Refusal> {
     let is_allowed = Rights::new(subject, cx.view.state()).on_cluster(Operation::AlterConfigs);
     is_allowed.then_some(()).ok_or(CLUSTER_DENIED)
 }
 
-/// Checks that a pool can take a new topic.
+/// Checks that a pool can accept a new topic.
 fn check_pool(cx: &Cx<'_>, pool: PoolName) -> Result<(), Refusal> {
     let state = cx.view.state();
     // This broker may not have registered its pools yet.
@@ -243,14 +244,14 @@ fn alteration(cx: &Cx<'_>, subject: &Subject, alter: TopicAlter) -> Result<Chang
         check_new_values(cx, &topic.name, &topic.configs, &configs)?;
     }
 
-    // No topic in an older cluster has a pool, and that cluster's brokers could not decode the key.
+    // An older cluster has no topics in pools, and its brokers would be unable to decode the key.
     if cx.view.state().settings().version < CLUSTER_VERSION_0_5 {
         edits.retain(|edit| edit.key() != ConfigKey::POOL);
     }
     Ok(Change::TopicAlter { edits, changes: alter.changes, name: alter.name.into() })
 }
 
-/// Rejects values that this cluster cannot apply, and warns about those that it accepts at a cost.
+/// Rejects values that this cluster cannot apply, and warns about values that are accepted but come at a cost.
 ///
 /// A value that the topic already has is never rejected, because tools resend all configs to change one of them.
 fn check_new_values(

@@ -1,4 +1,4 @@
-//! Requests that wait until a quorum has confirmed that this broker's state is current.
+//! Requests that wait for a quorum to confirm that this broker's state is current.
 
 use std::collections::VecDeque;
 
@@ -67,14 +67,14 @@ impl UnconfirmedRequest {
 /// The waiting requests, oldest first. They count against the memory budget.
 ///
 /// A pass checks each of them once, and may take several steps. The replica and controller ticks also start passes, so
-/// deadlines need no timer.
+/// no timer is needed for the deadlines.
 #[derive(Debug, Default)]
 pub(crate) struct Unconfirmed {
     /// Requests that the current pass has yet to check. Empty between passes.
     unchecked: VecDeque<UnconfirmedRequest>,
     /// Older requests that the current pass has put back.
     checked: VecDeque<UnconfirmedRequest>,
-    /// Requests that no pass has picked up yet.
+    /// Requests that have not been picked up by a pass yet.
     newer: VecDeque<UnconfirmedRequest>,
     wants_pass: bool,
     permits: Permits<WAITING_MAX>,
@@ -131,7 +131,7 @@ impl Unconfirmed {
         self.checked.push_back(waiting);
     }
 
-    /// Keeps this caller's fetch from waiting for records after the confirmation arrives.
+    /// Makes this caller's fetch return as soon as the confirmation arrives, without waiting for records.
     pub fn finish_fetch(&mut self, caller: Caller) {
         let all = self.checked.iter_mut().chain(&mut self.unchecked).chain(&mut self.newer);
         for waiting in all.filter(|waiting| waiting.caller == caller) {

@@ -1,16 +1,17 @@
-//! Startup of a broker that has never had metadata. Such a broker cannot tell whether the cluster is new or it has lost
-//! its disk.
+//! Startup of a broker that has never had metadata. Such a broker cannot tell whether the cluster is new or its own
+//! disk was lost.
 //!
-//! So it always asks to join, and does not participate until it has a snapshot with its registration (`rejoin.rs`). It
-//! starts a new cluster only if every other configured broker agrees to do the same. A single broker that has data or
-//! is down therefore keeps any number of empty brokers from starting afresh.
+//! So the broker always asks to join, and does not participate until it has a snapshot that contains its registration
+//! (`rejoin.rs`). It starts a new cluster only if every other configured broker agrees to do the same. So if even one
+//! broker has data or is down, the empty brokers cannot start afresh, however many there are.
 //!
 //! Brokers that joined the cluster later may be missing from the configuration. However, they dial every member, and
 //! send their address to any member that is empty. So an empty broker also waits for `founding_delay` before it starts
-//! a new cluster. Once one of those later brokers has dialed in, the empty broker will only join.
+//! a new cluster. Once one of those later brokers has dialed in, the empty broker can only join the existing cluster.
 //!
-//! If the cluster knows this broker id with other data directories, the broker claims to replace them in its hello. The
-//! other brokers forward the claim to the controller leader, which decides (see `corelog_controller::admission`).
+//! If the cluster has other data directories on record for this broker id, the broker's hello includes a claim to
+//! replace them. The other brokers forward the claim to the controller leader, which decides (see
+//! `corelog_controller::admission`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -77,12 +78,12 @@ impl FirstStart {
 pub(super) struct Claims(BTreeMap<BrokerId, (Monotonic, AdmissionWait)>);
 
 impl Controller {
-    /// True while this broker has never had metadata, and so no replica and no vote.
+    /// True if this broker has never had metadata. Such a broker has no replica and no vote.
     pub fn is_at_first_start(&self) -> bool {
         self.first_start.is_some()
     }
 
-    /// The other brokers that are waiting with empty data directories, and why.
+    /// The other brokers that are waiting with empty data directories, each with the reason for its wait.
     pub fn waiting_claims(&self, now: Monotonic) -> Vec<(BrokerId, AdmissionWait)> {
         let recent = self.claims.0.iter().filter(|(_, (at, _))| now < *at + CLAIM_VALID_FOR);
         recent.map(|(id, (_, wait))| (*id, *wait)).collect()
@@ -132,7 +133,7 @@ impl ControllerHandler<'_> {
         true
     }
 
-    /// Called when a broker with empty data directories claims to replace its previous directories. Forwards the claim
+    /// Called when a broker sends a claim to replace its previous data directories with empty ones. Forwards the claim
     /// to the controller leader if the claim may succeed, and returns why the broker has to wait.
     pub fn on_claim(&mut self, cx: &mut Cx<'_>, hello: &PeerHello) -> AdmissionWait {
         let (id, incarnation) = (hello.from.broker, hello.from.incarnation);
@@ -160,8 +161,8 @@ impl ControllerHandler<'_> {
         wait
     }
 
-    /// Called when a process was rejected because another one is running under the same broker id. Records this for the
-    /// health checks if the rejected process has different disks.
+    /// Called when a process was rejected because another process is running under the same broker id. If the rejected
+    /// process has different disks, the event is recorded for the health checks.
     pub fn on_second_process(&mut self, cx: &Cx<'_>, second: &PeerIdentity) {
         let known = self.controller.metadata.state().incarnation_of(second.broker);
         if known != Some(second.incarnation) {

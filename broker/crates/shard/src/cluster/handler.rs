@@ -1,5 +1,6 @@
 //! Handles requests to the controller, and connects the controller to lane 0's log. Anything that changes the shards'
-//! view is left to the caller, which calls `ShardState::process_group_work` after any method that gives the Raft group work.
+//! view is left to the caller. The caller runs `ShardState::process_group_work` after any method that creates work for
+//! the Raft group.
 
 use corelog_api::refusal::{METADATA_LOST, OVERLOADED, RECOVERING, STOPPING, UPGRADE_REQUIRED};
 use corelog_api::{Caller, Refusal, Reply};
@@ -84,7 +85,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Why a change cannot be queued now, or `None` if it can.
+    /// Why a change cannot be queued now. Returns `None` if the change can be queued.
     fn change_refusal(&self, cx: &Cx<'_>, change: &Change) -> Option<Refusal> {
         let Controller { metadata, group, requests, .. } = &*self.controller;
         // Registrations are accepted even this early, because brokers register before the first lanes exist.
@@ -107,7 +108,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Forwards a change to the controller leader, if it is known and reachable.
+    /// Forwards a change to the controller leader, if the leader is known and reachable.
     fn forward_to_leader(&mut self, cx: &mut Cx<'_>, local: LocalRequest, change: Change) {
         let leader = self.controller.leader_elsewhere();
         let forwarded = &mut self.controller.requests.forwarded;
@@ -256,7 +257,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Responds to all clients whose change has reached every shard.
+    /// Responds to each client once its change has reached every shard.
     pub fn answer_applied_changes(&mut self, cx: &mut Cx<'_>) {
         let everywhere = match self.lifecycle.is_stopping() {
             // During shutdown, do not wait for the shards to confirm. Every shard was sent this version, and a shard
@@ -269,7 +270,8 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Responds to the clients whose change is committed, if this broker is out of date and will not apply it soon.
+    /// If this broker is out of date and will not apply committed changes soon, responds to the clients that made those
+    /// changes.
     pub fn answer_unapplied_changes(&mut self, cx: &mut Cx<'_>) {
         if !self.controller.view_check().is_out_of_date() {
             return;
@@ -277,8 +279,8 @@ impl ControllerHandler<'_> {
         let version = self.controller.metadata.state().version();
         for (local, decision) in self.controller.requests.take_later_than(version) {
             let is_done = matches!(decision, Decision::Decided { outcome: Outcome::Done(_), .. });
-            // The reply to a successful change of this kind describes the topic, which is impossible until the view has
-            // the change.
+            // When a change of this kind succeeds, the reply describes the topic. That is impossible until the view
+            // includes the change.
             if is_done && local.subject != Subject::Other {
                 self.answer_client(cx, local, Err(NOT_DESCRIBED));
             } else {
@@ -394,7 +396,7 @@ impl ControllerHandler<'_> {
         Progress::Answered
     }
 
-    /// Proposes the new lanes that a change should wait for. Returns `None` if the change can proceed.
+    /// If a change has to wait for new lanes, proposes those lanes. Returns `None` if the change can proceed.
     fn add_lanes_before(&mut self, cx: &mut Cx<'_>, change: &Change) -> Option<Progress> {
         if self.lifecycle.is_stopping() {
             return None;
@@ -415,7 +417,7 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Proposes a command if the log has space for its record. A proposal cannot be withdrawn.
+    /// Proposes a command if the log has space for the command's record. A proposal cannot be withdrawn.
     pub fn propose(
         &mut self,
         cx: &mut Cx<'_>,
@@ -574,8 +576,8 @@ impl ControllerHandler<'_> {
         }
     }
 
-    /// Leaves the Raft group. Queued changes fail with `refusal`, proposed ones with `unknown`, because they may
-    /// still be committed.
+    /// Leaves the Raft group. Queued changes fail with `refusal`. Proposed changes may still be committed, so they fail
+    /// with `unknown`.
     pub(super) fn leave_group(&mut self, cx: &mut Cx<'_>, refusal: Refusal, unknown: Refusal) {
         let Controller { metadata, group, requests, .. } = &mut *self.controller;
         let proposers = group.leave();

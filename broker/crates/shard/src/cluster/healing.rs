@@ -53,8 +53,8 @@ impl Controller {
         }
     }
 
-    /// The commands that heal the cluster, if a check is due. Returns none while a proposal is in flight, because the
-    /// status does not reflect it yet.
+    /// The commands that heal the cluster, if a check is due. Returns no commands while a proposal is in flight,
+    /// because the status does not reflect that proposal yet.
     pub fn due_healing_commands(&mut self, cx: &Cx<'_>) -> Vec<Command> {
         let now = self.time();
         let is_due = self.healer().is_some_and(|healer| healer.is_check_due(now));

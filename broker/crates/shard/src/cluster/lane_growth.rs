@@ -1,4 +1,5 @@
-//! Adds lanes for pools, and as partitions are created. `corelog_controller::add_lanes` decides which lanes to add.
+//! Adds lanes, both for pools and as the number of partitions grows. `corelog_controller::add_lanes` decides which
+//! lanes to add.
 
 use corelog_base::limits::WRITE_GROUP_BYTES_TARGET;
 use corelog_controller::topic::is_internal_name;
@@ -12,15 +13,15 @@ use crate::ShardConfig;
 pub(super) struct LaneGrowth {
     /// The version of the state that was last checked for full lanes.
     checked_version: u64,
-    /// The lane count when the in-flight command that adds lanes was proposed.
+    /// While a command to add lanes is in flight, this is the lane count at the time of its proposal.
     growing_from: Option<usize>,
     /// The version of the state that was last compared with the pools.
     pools_checked_version: Option<u64>,
 }
 
 impl LaneGrowth {
-    /// Forces another check of the pools. Called when a broker or disk space may have become available, because neither
-    /// event changes the metadata version, which normally triggers the check.
+    /// Forces another check of the pools. Called when a broker or disk space may have become available. The check is
+    /// normally triggered by a new metadata version, but neither of these events changes the version.
     pub fn check_pools_again(&mut self) {
         self.pools_checked_version = None;
     }
@@ -50,7 +51,7 @@ impl Controller {
         pools::next_command(state, self.observed(&own_record(config)), limits(config))
     }
 
-    /// The command that must precede this change, so that its partitions can be spread over more cores.
+    /// The command that must precede this change, so that the change's partitions can be spread over more cores.
     pub(super) fn lanes_before(&self, config: &ShardConfig, change: &Change) -> Option<Command> {
         let state = self.metadata.state();
         let uncharged = if let Change::Charged { change, .. } = change { change } else { change };
@@ -105,7 +106,7 @@ impl Controller {
 fn limits(config: &ShardConfig) -> add_lanes::LaneLimits {
     add_lanes::LaneLimits {
         led_per_shard: config.log.lanes_per_shard_max as usize,
-        // Each log may have one write group in flight, and together they may use a quarter of the memory.
+        // Each log may have one write group in flight, and together those groups may use a quarter of the memory.
         replicas_per_shard: config.memory_bytes / 4 / WRITE_GROUP_BYTES_TARGET,
         // Allow for the four segments that a lane may use in addition to its records (I16).
         bytes_per_replica: 4 * config.log.segment_bytes,

@@ -62,7 +62,7 @@ const LINK_LOST: Refusal = Refusal::new(
 const NO_LEADER: Refusal =
     Refusal::retry_soon(ErrorCode::NotLeader, "no controller leader is known yet; try again");
 
-/// Whether a broker was removed and its vote is no longer needed, so that this broker does not connect to it.
+/// True if a broker was removed and its vote is no longer needed. This broker does not connect to such a broker.
 pub(crate) fn is_gone(cx: &Cx<'_>, controller: Option<&Controller>, broker: BrokerId) -> bool {
     let may_vote = |controller: &Controller| {
         controller.members().is_none_or(|members| members.all().contains(&member_id(broker)))

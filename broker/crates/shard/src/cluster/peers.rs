@@ -60,7 +60,7 @@ impl ControllerHandler<'_> {
         Received::Done
     }
 
-    /// Sends a message from this broker's Raft member, and tells the group if that fails.
+    /// Sends a message from this broker's Raft member, and notifies the group if the send fails.
     pub(super) fn send_group_message(&mut self, cx: &mut Cx<'_>, message: &PeerMessage) {
         // Every member id is a broker id.
         let Some(to) = broker_of(message.to) else { return };
@@ -157,7 +157,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Sends this broker's record to another broker when a connection to that broker's shard 0 comes up. The other
-    /// broker may have been down when this broker joined, and may not have this broker in its configuration.
+    /// broker may have been down when this broker joined, and its configuration might not list this broker.
     pub(crate) fn announce_self(&mut self, cx: &mut Cx<'_>, to: BrokerId) {
         if self.controller.may_announce() {
             let record = self.controller.record_to_register(cx.config);
@@ -166,7 +166,7 @@ impl ControllerHandler<'_> {
     }
 
     /// Sends this broker's record to a broker with an empty disk, on a connection that is about to be closed. The empty
-    /// broker needs the address for its claim, because its configuration may not list any running broker.
+    /// broker needs the address for its claim, because its configuration might not list any running broker.
     pub(crate) fn announce_self_on(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         if self.controller.may_announce() {
             let body = encode_record(self.controller.record_to_register(cx.config));
@@ -181,8 +181,8 @@ impl ControllerHandler<'_> {
     }
 
     /// Handles a broker's record. A broker sends its own record, and a joining broker also receives the records of
-    /// third brokers. Returns true if nothing is left to do, because this broker is not the leader, already knows the
-    /// record, or got the record from a clone of a broker.
+    /// other brokers. Returns true if nothing is left to do. That is the case if this broker is not the leader, if it
+    /// already knows the record, or if the record came from a clone of a broker.
     pub(super) fn on_registration(
         &mut self,
         cx: &mut Cx<'_>,
@@ -210,9 +210,9 @@ impl ControllerHandler<'_> {
         let state = self.controller.metadata.state();
         let is_registered = self.controller.is_registered(record);
         let leader = self.controller.leader_elsewhere().filter(|leader| *leader != from);
-        // Send all brokers' addresses to a sender that is joining, even if it is already a learner. A voter already has
-        // the addresses. Leave out this broker's own record, because the receiver would respond to it with more
-        // records, in an endless loop.
+        // If the sender is joining, send it all brokers' addresses, even if it is already a learner. A voter already
+        // has the addresses. Leave out this broker's own record, because the joining broker would respond to that
+        // record with more records, causing an endless loop.
         let members = self.controller.members();
         if !members.is_some_and(|members| members.is_voter(member_id(from))) {
             let is_other = |other: &&BrokerRecord| other.id != from && other.id != cx.config.broker;

@@ -15,7 +15,7 @@ use super::records::Records;
 pub struct Group<P> {
     phase: Phase,
     pub records: Records,
-    /// Proposals without a result yet, keyed by context.
+    /// Proposals that have no result yet, keyed by context.
     proposals: VecDeque<(u64, P)>,
     next_context: u64,
 }
@@ -48,7 +48,7 @@ pub enum GroupEvent<P> {
         origin: P,
         is_lost: bool,
     },
-    /// A follower needs a snapshot, so offer one of the current state.
+    /// A follower needs a snapshot, so offer a snapshot of the current state.
     SnapshotWanted,
     Status(Status),
 }
@@ -84,7 +84,8 @@ impl<P> Group<P> {
         self.phase = Phase::Member(Box::new(node));
     }
 
-    /// Leaves the group. Returns the origins of all proposals without a result, which may still be committed.
+    /// Leaves the group. Returns the origins of all proposals that have no result yet. Those proposals may still be
+    /// committed.
     pub fn leave(&mut self) -> impl Iterator<Item = P> + use<P> {
         if matches!(self.phase, Phase::Member(_)) {
             self.phase = Phase::Left;
@@ -165,7 +166,7 @@ impl<P> Group<P> {
     pub fn checkpoint(&mut self, image: Vec<u8>) {
         match self.node_mut().and_then(|node| node.checkpoint(image.into())) {
             Some((first, last)) => self.records.begin_checkpoint(first, last),
-            // No checkpoint is possible while a snapshot from the leader is not durable yet.
+            // A checkpoint must wait until the snapshot from the leader is durable.
             None => self.records.postpone_checkpoint(),
         }
     }

@@ -26,7 +26,7 @@ pub struct Records {
     idle_ticks: IdleTicks,
 }
 
-/// Whether the log needs a checkpoint so that it can delete the earlier segments.
+/// Whether the log needs a checkpoint in order to delete the earlier segments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum CheckpointNeed {
     #[default]
@@ -106,8 +106,8 @@ impl Records {
         Ok(())
     }
 
-    /// Called when all of lane 0's entries up to and including this LSN are durable. Returns `None` if they include no
-    /// Raft record.
+    /// Called when all of lane 0's entries up to and including this LSN are durable. Returns `None` if none of those
+    /// entries is a Raft record.
     pub fn on_durable(&mut self, through: Lsn) -> Option<Durable> {
         self.retry_checkpoint();
         let mut durable = None;
@@ -161,7 +161,7 @@ impl Records {
         self.oldest_at_tick = oldest;
     }
 
-    /// True if the disk has not completed a record for a second.
+    /// True if a second has passed without the disk making any pending record durable.
     pub fn is_disk_stalled(&self) -> bool {
         self.idle_ticks.is_stalled()
     }

@@ -22,18 +22,18 @@ use corelog_protocol::scram::Mechanism;
 use super::Controller;
 use crate::ShardConfig;
 
-/// Ticks until a registration that had no effect is retried: half a second.
+/// Ticks to wait before retrying a registration that had no effect. This amounts to half a second.
 const RETRY_TICKS: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Registration {
     /// Ticks until the next attempt.
     ticks_left: u32,
-    /// Whether this broker has announced its address to all connected brokers since its registration.
+    /// Whether this broker, after registering, has announced its address to all connected brokers.
     has_announced: bool,
     /// Number of join requests so far. Each goes to the next known broker.
     join_requests: usize,
-    /// The state version at which no change to the certificate naming was due. Cached because the check reads all ACL
+    /// The last state version at which the certificate naming needed no change. Cached because the check reads all ACL
     /// rules.
     naming_checked_at: Option<u64>,
 }
@@ -101,8 +101,8 @@ impl Controller {
         record
     }
 
-    /// This broker's record without its pools' shards, for a cluster that cannot store pools yet. From this record,
-    /// other brokers compute the same shards for its ordinary lanes.
+    /// This broker's record, leaving out the shards that belong to pools. Used for a cluster that cannot store pools
+    /// yet. From this record, other brokers compute the same shards for this broker's ordinary lanes.
     fn record_without_pools(&self, config: &ShardConfig) -> BrokerRecord {
         let layout = config.layout();
         let mut record = BrokerRecord { shards: layout.ordinary_shards(), ..own_record(config) };
@@ -175,8 +175,8 @@ impl Controller {
         !metadata.is_failed() && !metadata.is_removed() && is_known
     }
 
-    /// Another broker's relation to this one, for the handshake between brokers. A broker that is not in the Raft group
-    /// treats every broker as known.
+    /// Another broker's relation to this one, for the handshake between brokers. If this broker is not in the Raft
+    /// group, it treats every broker as known.
     pub(crate) fn relation_to(&self, other: BrokerId) -> PeerRelation {
         if let Some(first_start) = &self.first_start {
             return first_start.relation_to(other);
@@ -213,7 +213,7 @@ impl Controller {
                 PasswordVerifier { mechanism: Mechanism::Sha512, verifier: admin.sha512.clone() },
             ],
         })?;
-        // A command that must fail would be proposed again and again, and fill the log.
+        // A command that is bound to fail would be proposed again and again, and would fill the log.
         (state.clone().apply(&command) == Outcome::Applied).then_some(command)
     }
 
@@ -247,7 +247,7 @@ impl Controller {
             return None;
         }
         if !config.is_clustered() && state.settings().version < CLUSTER_VERSION {
-            // A new cluster takes the version that its registered brokers support. A standalone broker is not
+            // A new cluster adopts the version that its registered brokers support. A standalone broker is not
             // registered, so it has to set the version explicitly.
             return Some(Command::Upgrade { version: CLUSTER_VERSION });
         }

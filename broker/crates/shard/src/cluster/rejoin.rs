@@ -1,10 +1,10 @@
-//! Brings back a broker whose metadata is lost or corrupt. It has forgotten its votes and acknowledgments, so it does
-//! not participate in the Raft group until a snapshot covers all of them.
+//! Brings back a broker whose metadata is lost or corrupt. The broker has forgotten its votes and acknowledgments, so
+//! it does not participate in the Raft group until it has a snapshot that covers all of them.
 //!
 //! The broker registers its new process like a joining broker, and the other members commit that registration without
-//! it. A snapshot that contains the registration is therefore newer than every entry that the broker has ever
-//! acknowledged. And no candidate can still win with one of the broker's earlier votes, because that candidate's log
-//! lacks the registration, which a quorum has stored.
+//! the broker's help. A snapshot that contains the registration is therefore newer than every entry that the broker has
+//! ever acknowledged. Also, a candidate can no longer win with one of the broker's earlier votes, because a quorum has
+//! stored the registration and that candidate's log lacks it.
 //!
 //! A broker with empty data directories follows the same rule, since its previous directories may have voted under its
 //! id.

@@ -1,5 +1,5 @@
-//! Tracks requests to change the metadata or to see its status. A request is queued on the controller leader, forwarded
-//! to it, or decided and waiting until every shard has the result.
+//! Tracks requests to change the metadata or to see its status. A request is in one of three states: queued on the
+//! controller leader, forwarded to the leader, or decided. A decided request waits until every shard has the result.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -67,13 +67,13 @@ pub(super) enum Subject {
     TopicCreation,
     TopicAlteration,
     GroupAlteration,
-    /// A change to users, roles or ACL rules. If it succeeds, its reply waits for the other brokers.
+    /// A change to users, roles or ACL rules. If the change succeeds, the reply waits for the other brokers.
     Access,
     Bucket,
     ClusterStatus {
         lanes_after: LaneId,
     },
-    /// The request is a deletion or an operation. Its result shows which of the two.
+    /// The request is either a deletion or an operation. Its result shows which one it is.
     Other,
 }
 
@@ -99,7 +99,7 @@ impl Decision {
         }
     }
 
-    /// Converts the result for a client of this broker. The view has the change by now.
+    /// Converts the result for a client of this broker. The view already includes the change.
     pub fn into_reply(
         self,
         cx: &Cx<'_>,
@@ -242,7 +242,7 @@ pub(super) struct Requests {
     pub replies: Vec<(Requester, Decision)>,
     /// Client responses that wait until every shard has the given version, in version order.
     awaiting_views: VecDeque<(u64, LocalRequest, Decision)>,
-    /// Client responses whose change has reached every shard, and that now wait for the other brokers.
+    /// Client responses that now wait for the other brokers. Their changes have already reached every shard.
     pub rollouts: Rollouts,
     /// Version that each shard has applied.
     applied_versions: Vec<u64>,
@@ -277,8 +277,8 @@ impl Requests {
             && self.rollouts.is_empty()
     }
 
-    /// Takes a queue slot for a request and charges it to the paying account, until [`Self::free_permit`]. The broker's
-    /// own changes need no slot.
+    /// Takes a queue slot for a request. The slot is charged to the paying account until [`Self::free_permit`] is
+    /// called. The broker's own changes need no slot.
     pub fn take_permit(&mut self, cx: &Cx<'_>, caller: Caller) -> Result<(), Refusal> {
         if caller != Caller::Broker {
             let permit = self.permits.take(&cx.loan(Use::Requests, 0))?;
@@ -367,8 +367,8 @@ pub(super) struct ForwardedRequest {
 }
 
 impl ForwardedRequests {
-    /// Tokens start at `life`, a random number per process, so that a late reply to the previous process matches no
-    /// request.
+    /// Tokens start at `life`, which is a random number chosen by each process. So a late reply to the previous process
+    /// does not match any request.
     pub fn new(life: u64) -> Self {
         Self { open: BTreeMap::new(), next_token: life }
     }
@@ -390,7 +390,7 @@ impl ForwardedRequests {
         token
     }
 
-    /// Removes a request that was answered or could not be sent. Returns the local request for which it was forwarded.
+    /// Removes a forwarded request that was answered or could not be sent. Returns the corresponding local request.
     pub fn close(
         &mut self,
         token: u64,

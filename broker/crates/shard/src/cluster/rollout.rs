@@ -1,5 +1,5 @@
-//! Holds back the response to a change to users, roles or ACL rules until the other brokers have applied it too. So
-//! after that response, a new user can log in anywhere, and a removed ACL rule no longer allows anything.
+//! When users, roles or ACL rules change, holds back the response until the other brokers have applied the change too.
+//! So after that response, a new user can log in anywhere, and a removed ACL rule no longer allows anything.
 //!
 //! ```text
 //! applied on all shards here ─▶ each tick: ask the brokers that are behind ─▶ respond: all have it, or after 2 s
@@ -27,7 +27,7 @@ const WAIT_TICKS_MAX: u64 = 2_000 / GROUP_TICK_MS;
 #[derive(Debug, Default)]
 pub(super) struct Rollouts {
     waiting: Vec<Rollout>,
-    /// For each other broker, the metadata version that all its shards had at its last report.
+    /// For each other broker, the metadata version that all of its shards had applied, according to its last report.
     applied: BTreeMap<BrokerId, u64>,
 }
 
@@ -57,7 +57,8 @@ impl ControllerHandler<'_> {
     pub(super) fn begin_rollout(&mut self, cx: &mut Cx<'_>, local: LocalRequest, version: u64) {
         let rollout = Rollout { local, version, ticks_left: WAIT_TICKS_MAX };
         self.controller.requests.rollouts.waiting.push(rollout);
-        // Only a member of a cluster's Raft group gets the ticks that end the wait.
+        // The wait is ended by ticks, and a broker receives those ticks only if it is a member of a cluster's Raft
+        // group.
         let can_wait = cx.config.is_clustered() && self.controller.wants_ticks();
         self.answer_rollouts(cx, !can_wait);
         self.ask_brokers_behind(cx);

@@ -1,12 +1,13 @@
 //! A broker cannot tell on its own whether its clock is wrong, or whether it is the only one that cannot reach the
-//! bucket. So once a second, each broker sends its peers its standing (its clock and its bucket access), and compares
-//! theirs with its own.
+//! bucket. So once a second, each broker sends its standing (its clock and its bucket access) to its peers, and
+//! compares their standings with its own.
 //!
-//! - Its clock is confirmed if it is not ahead of a majority. Only then does the broker expire anything by age.
-//! - The broker is unfit if its clock is far from the majority's, or if the bucket fails for it but works for another
-//!   broker. It then offers its leaderships to fit brokers, and keeps those that no other broker can take.
+//! - The broker's clock is confirmed if a majority of the clocks agree with it or are ahead of it. Only then does the
+//!   broker expire anything by age.
+//! - The broker is unfit if its clock is far from the majority's, or if it cannot use the bucket while another broker
+//!   can. An unfit broker offers its leaderships to fit brokers, and keeps those that no other broker can take.
 //!
-//! A delayed message makes its sender's clock appear to be behind. That can prevent a confirmation, but never cause
+//! A delayed message makes its sender's clock appear to be behind. That can prevent a confirmation, but can never cause
 //! one.
 
 use std::collections::BTreeMap;
@@ -25,14 +26,14 @@ use crate::step::fitness::Fitness;
 /// Standings share a frame kind with the health reports, whose format numbers start at 1.
 const FORMAT: u8 = 0x80;
 const SEND_EVERY: Nanos = Nanos::from_secs(1);
-/// After this time, a silent broker's standing says nothing about the bucket.
+/// If a broker has been silent for this long, the bucket access in its last standing is ignored.
 const ACCESS_VALID_FOR: Nanos = Nanos::from_secs(5);
-/// Clocks agree if they are at most this many ms apart, so records can expire that much too early.
+/// Clocks agree if they are at most this many ms apart. So records can expire too early by up to this amount.
 const CLOCKS_APART_MS_MAX: i64 = 10_000;
-/// A peer clock that is further behind than this suspends the expiry of groups and transactional ids.
+/// If a peer's clock is further behind than this, the expiry of groups and transactional ids is suspended.
 const FAR_BEHIND_MS: i64 = 3_600_000;
-/// How long a fault must last before the broker counts as unfit, because brokers do not all recover at the same moment
-/// after a bucket outage.
+/// How long a fault must last before the broker counts as unfit. The delay is needed because brokers do not all recover
+/// at the same moment after a bucket outage.
 const UNFIT_AFTER: Nanos = Nanos::from_secs(8);
 const CHECK_PAUSE: Nanos = Nanos::from_secs(2);
 
@@ -113,8 +114,8 @@ impl Standings {
     /// Compares this broker with its peers.
     pub fn on_tick(&mut self, cx: &Cx<'_>) -> Fitness {
         if !are_exchanged(cx) {
-            // The view says that the cluster is too old to exchange standings. An outdated view may say so even after
-            // the upgrade, so the clock counts as confirmed only if the view has caught up.
+            // The view says that the cluster is too old to exchange standings. An outdated view may still say so after
+            // the cluster was upgraded, so the clock counts as confirmed only if the view has caught up.
             return Fitness { is_clock_confirmed: cx.is_view_caught_up(), ..Fitness::default() };
         }
         let now = cx.now.monotonic;
@@ -149,7 +150,7 @@ impl Standings {
         Some(Standing { wall: cx.now.wall, access: self.access(), is_unfit: self.is_unfit(now) })
     }
 
-    /// Why this broker cannot use the bucket, provided that another broker can.
+    /// Why this broker cannot use the bucket. Reported only if another broker can use it.
     pub fn own_bucket_failure(&self, now: Monotonic) -> Option<&BucketError> {
         let failure = self.checked.as_ref()?.as_ref().err();
         failure.filter(|_| self.has_peer_with(Access::Works, now))
@@ -202,8 +203,8 @@ impl Standings {
         let all = cx.view.state().brokers().count();
         let mut clocks = Clocks { all, agreeing: 1, ahead: 0, behind: 0, lead_ms_min: 0 };
         for (standing, arrival) in self.peers.values() {
-            // The other broker's time is extrapolated with the monotonic clock, so a jump in the local clock shows
-            // immediately.
+            // The other broker's time is extrapolated with the monotonic clock, so a jump in the local clock is
+            // detected immediately.
             let elapsed_ms = (cx.now.monotonic - *arrival).as_millis();
             let theirs = standing.wall.0.saturating_add_unsigned(elapsed_ms);
             let lead_ms = theirs.saturating_sub(cx.now.wall.0);

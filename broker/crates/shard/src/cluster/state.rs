@@ -63,7 +63,8 @@ pub(crate) struct Controller {
     /// The brokers' disk reports, collected while this broker is the controller leader.
     usage: Usage,
     view_check: ViewCheck,
-    /// A copy of the metadata that includes topics whose creation is in flight. Used only to place new topics.
+    /// A copy of the metadata that also includes the topics that are still being created. Used only to place new
+    /// topics.
     with_proposed_topics: Option<State>,
     pub(super) lane_growth: LaneGrowth,
     pub(super) keeper: Keeper,
@@ -179,8 +180,7 @@ impl Controller {
     }
 
     /// The clock for lane supervision, derived from the ticks since startup. A process pause counts as a single tick,
-    /// so the process does not declare other brokers unreachable because of messages that it could not receive while
-    /// paused.
+    /// because a paused process receives no messages and would otherwise declare the other brokers unreachable.
     pub(super) fn time(&self) -> Monotonic {
         Monotonic(0) + Nanos(self.ticks.saturating_mul(Nanos::from_millis(GROUP_TICK_MS).0))
     }
@@ -232,7 +232,7 @@ impl Controller {
         // still incomplete, so this broker must not bootstrap a new group.
         let is_incomplete = report.has_lost_files && replay.salvage().0.is_none();
 
-        // A broker that has forgotten its votes or entries could help elect a leader that lacks committed entries.
+        // A broker that has forgotten its votes or entries could help to elect a leader that lacks committed entries.
         if (is_corrupt || is_incomplete) && config.may_copy_metadata() {
             tracing::error!(
                 "the metadata of this broker is lost or corrupt: it does not vote until the other \
@@ -247,7 +247,7 @@ impl Controller {
             self.metadata.fail();
         }
 
-        // A crash may have persisted the term of the first snapshot, but not the snapshot itself.
+        // After a crash, the term of the first snapshot may be on disk without the snapshot itself.
         let has_no_metadata = replay.salvage().0.is_none() && replay.salvage().1.next().is_none();
         let may_have_others = config.cluster_brokers.len() > 1
             || config.is_clustered() && config.founding_delay > Nanos(0);
@@ -440,7 +440,7 @@ impl Controller {
         }
     }
 
-    /// Handles a lane replica's report on the controller leader. Returns a command to propose.
+    /// Called on the controller leader to handle a lane replica's report. Returns a command to propose.
     pub(super) fn on_lane_report(
         &mut self,
         config: &ShardConfig,
@@ -467,8 +467,8 @@ impl Controller {
         }
     }
 
-    /// Returns a command that relieves a full disk on this broker, or otherwise one that assigns lanes to its idle
-    /// shards.
+    /// Returns a command that relieves a full disk on `broker`. If there is no such command, returns one that assigns
+    /// lanes to that broker's idle shards.
     fn command_after_disk_report(
         &mut self,
         config: &ShardConfig,
@@ -536,7 +536,7 @@ impl Controller {
         match next_step(&facts) {
             None => self.next_healing_of_votes(&facts),
             Some(MembershipStep::Change(changes)) => Some(changes),
-            // A removed leader transfers its leadership as a draining one does, see `successor`.
+            // A leader that was removed transfers its leadership in the same way as a draining leader. See `successor`.
             Some(MembershipStep::TransferLeadership) => None,
         }
     }
@@ -552,7 +552,7 @@ impl Controller {
         let (node, supervisor) = (self.group.node()?, self.supervisor.as_ref()?);
         let (now, state) = (self.time(), self.metadata.state());
         // Candidates are reachable voters that have every committed entry. A voter with a stalled disk lacks some
-        // entries, and must not be preferred to draining voters that could lead.
+        // entries, so it must not be chosen over a draining voter that could lead.
         let could_lead = |id: &BrokerId| {
             let member = member_id(*id);
             let is_able = node.members().is_voter(member) && node.is_caught_up(member);
@@ -587,8 +587,8 @@ fn first_members(config: &ShardConfig) -> Members {
     Members::of_voters(&ids)
 }
 
-/// Heartbeats every 100 ms. The election timeout is 0.6 to 1.1 times `detect`, at least 200 ms: 300 to 550 ms for 500
-/// ms.
+/// Heartbeats are sent every 100 ms. The election timeout is 0.6 to 1.1 times `detect`, but at least 200 ms. For
+/// example, if `detect` is 500 ms, the timeout is 300 to 550 ms.
 fn node_config(config: &ShardConfig) -> RaftNodeConfig {
     let new = RaftNodeConfig::new(member_id(config.broker));
     let ticks = config.detect.as_millis() * 3 / 5 / GROUP_TICK_MS;

@@ -26,7 +26,8 @@ const LANE_BYTES: usize = 192;
 const REPLICA_BYTES: usize = 96;
 const BROKER_BYTES: usize = 768;
 const DISK_BYTES: usize = 40;
-/// Upper bound on the encoded size of a pool without its lane list, in bytes. It also bounds the pool's name in a lane.
+/// Upper bound on the encoded size of a pool, excluding its lane list, in bytes. The same bound covers the pool name in
+/// a lane's entry.
 const POOL_BYTES: usize = 96;
 
 fn lane_bytes(lane: &LaneRecord) -> usize {
@@ -41,7 +42,7 @@ fn broker_bytes(brokers: &[BrokerStatus]) -> usize {
     brokers.iter().map(|broker| BROKER_BYTES + broker.disks.len() * DISK_BYTES).chain(pools).sum()
 }
 
-/// Returns the status as a reply, unless it is too large for a frame or for the budget.
+/// Returns the status as a reply, unless the reply would be too large for a frame or for the budget.
 pub(super) fn status_reply(cx: &Cx<'_>, status: ClusterStatusReply) -> Result<Reply, Refusal> {
     if status.has_more_lanes && status.lanes.is_empty() {
         return Err(Refusal::new(
@@ -54,8 +55,8 @@ pub(super) fn status_reply(cx: &Cx<'_>, status: ClusterStatusReply) -> Result<Re
     if cx.can_hold(bytes) { Ok(AdminAnswer::ClusterStatus(status).into()) } else { Err(OVERLOADED) }
 }
 
-/// Builds the broker and lane status from this broker's view. `replication` is the controller leader's report, if it
-/// responded. Lists as many lanes after `lanes_after` as fit into a frame.
+/// Builds the broker and lane status from this broker's view. `replication` is the controller leader's report, if the
+/// leader responded. Lists as many lanes after `lanes_after` as fit into a frame.
 pub(crate) fn cluster_status(
     cx: &Cx<'_>,
     members: Option<&Members>,

@@ -1,7 +1,7 @@
 //! The controller's steps at startup, on each tick, when other brokers join or leave, and at shutdown.
 //!
-//! Many steps feed input to the Raft group. Running the group afterwards is left to the caller, because it may change
-//! the view of all shards.
+//! Many steps feed input to the Raft group. The caller must run the group afterwards. The steps do not run it
+//! themselves, because running the group may change every shard's view.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::{METADATA_LOST, REMOVED, STOPPING};
@@ -30,7 +30,8 @@ impl ControllerHandler<'_> {
         random: Random,
     ) -> bool {
         self.controller.end_recovery(cx.config, report, random);
-        // Apply the committed commands first. Then, if this broker is the group's only member, it elects itself.
+        // Apply the committed commands first. Then, if this broker is the group's only member, the broker elects
+        // itself.
         self.run_group(cx);
         if !cx.config.is_clustered()
             && let Some(node) = self.controller.group.node_mut()
@@ -79,7 +80,7 @@ impl ControllerHandler<'_> {
         self.answer_applied_changes(cx);
     }
 
-    /// Triggers a recomputation of the links if the Raft membership has changed. Returns whether the change removed
+    /// Triggers a recomputation of the links if the Raft membership has changed. Returns true if the change removed
     /// this broker from the group.
     pub fn follow_members(&mut self) -> bool {
         if !std::mem::take(&mut self.controller.members_changed) {
@@ -89,7 +90,7 @@ impl ControllerHandler<'_> {
         self.controller.has_left_group()
     }
 
-    /// Counts a tick for the requests that were forwarded to the leader, and fails those that are overdue.
+    /// Advances the timers of the forwarded requests by one tick, and fails the requests that are overdue.
     pub fn expire_forwarded(&mut self, cx: &mut Cx<'_>) {
         self.controller.requests.forwarded.on_tick();
         self.fail_forwarded(cx, |request| request.ticks_left == 0);
@@ -145,8 +146,8 @@ impl ControllerHandler<'_> {
         true
     }
 
-    /// Called when the link to a broker's shard 0 is lost, along with any messages in flight. The caller must then run
-    /// the Raft group.
+    /// Called when the link to a broker's shard 0 is lost. Any messages in flight are lost too. The caller must then
+    /// run the Raft group.
     pub fn on_link_lost(&mut self, broker: BrokerId) {
         self.controller.on_send_failed(member_id(broker), true);
         self.controller.on_link_lost(broker);
@@ -170,8 +171,8 @@ impl ControllerHandler<'_> {
         self.leave_group(cx, METADATA_LOST, unknown);
     }
 
-    /// Leaves the Raft group at shutdown, either once the log of lane 0 has stopped, or immediately if `is_overdue`. A
-    /// leader that cannot write but still sends heartbeats would prevent a new election.
+    /// Leaves the Raft group at shutdown, once lane 0's log has stopped, or immediately if `is_overdue`. Otherwise a
+    /// leader that can no longer write would keep sending heartbeats and prevent a new election.
     pub fn stop(&mut self, cx: &mut Cx<'_>, is_overdue: bool) {
         let is_log_stopped = self.lanes[LANE].state() == LaneState::Stopped;
         if self.controller.group.node().is_some() && (is_overdue || is_log_stopped) {

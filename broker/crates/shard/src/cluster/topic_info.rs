@@ -1,5 +1,5 @@
-//! Topic descriptions for clients: settings, leader and replicas of each partition, and the addresses of all brokers. A
-//! standalone broker lists only itself.
+//! Topic descriptions for clients: the topic's settings, each partition's leader and replicas, and the addresses of all
+//! brokers. A standalone broker lists only itself.
 
 use std::collections::BTreeSet;
 
@@ -15,14 +15,14 @@ use corelog_protocol::pool::ShardLayout;
 use crate::Cx;
 use crate::lanes::Lanes;
 
-/// Upper bound on the size of a topic in a reply, without its partitions, in bytes.
+/// Maximum bytes that a topic occupies in a reply, excluding its partitions.
 pub(crate) const TOPIC_BYTES: usize = 320;
 
-/// Upper bounds on the size of a partition, a broker, and a replica in a reply, in bytes.
+/// Maximum bytes that a partition, a broker and a replica each occupy in a reply.
 const PLACE_BYTES: usize = 64;
 const BROKER_BYTES: usize = 160 + RACK_BYTES_MAX + 8;
 const REPLICA_BYTES: usize = 12;
-/// Upper bound on the size of a config in a reply, without its value, in bytes.
+/// Maximum bytes that a config occupies in a reply, excluding its value.
 const CONFIG_BYTES: usize = 96;
 
 /// Whether the cluster has more than one broker. If so, clients get the addresses of all brokers.
@@ -47,8 +47,7 @@ pub(crate) fn topic_info_bytes_max(view: &View, topic: &Topic) -> usize {
         + if has_peers(view) { BROKERS_MAX * BROKER_BYTES + copies * REPLICA_BYTES } else { 0 }
 }
 
-/// Describes a topic. `own` is this broker's layout, and `epoch_here` gives the epoch of a lane led by a standalone
-/// broker.
+/// Describes a topic. `own` is this broker's layout. On a standalone broker, `epoch_here` returns a lane's epoch.
 fn topic_info(
     view: &View,
     topic: &Topic,

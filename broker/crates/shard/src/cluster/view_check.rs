@@ -9,8 +9,8 @@ use corelog_controller::raft::{RaftNode, ReadProgress};
 
 /// Ticks between rounds when no request asks for one.
 const PAUSE_TICKS: u64 = 500 / GROUP_TICK_MS;
-/// Once a round has been open for this many ticks, requests are refused immediately. An election takes less time than
-/// this.
+/// Once a round has been open for this many ticks, requests are refused immediately. The limit is longer than an
+/// election takes.
 const OVERDUE_TICKS: u64 = 1_000 / GROUP_TICK_MS;
 /// After this many ticks, the health check reports the broker as out of date.
 const OUT_OF_DATE_TICKS: u64 = 3_000 / GROUP_TICK_MS;
@@ -25,7 +25,7 @@ pub(crate) struct ViewCheck {
     salt: u64,
     /// The last completed round. The open round has the next number.
     completed: u64,
-    /// Last round that a request waits for.
+    /// The latest round that any request is waiting for.
     wanted: u64,
     state: RoundState,
     /// Ticks since the open round started, or since the last round completed.
@@ -70,8 +70,8 @@ impl ViewCheck {
         }
     }
 
-    /// Advances the check by one step. Returns true if the node may have messages to send, and another step may be
-    /// possible.
+    /// Advances the check by one step. Returns true if the node may have messages to send, in which case another step
+    /// may be possible.
     pub(super) fn advance(&mut self, node: &mut RaftNode) -> bool {
         match self.state {
             RoundState::Paused if self.wanted > self.completed || self.ticks >= PAUSE_TICKS => {
@@ -90,7 +90,7 @@ impl ViewCheck {
         true
     }
 
-    /// Whether the state has everything that was committed when the ticket was issued.
+    /// Whether the state includes everything that had been committed when the ticket was issued.
     pub fn is_confirmed(&self, ticket: ViewTicket) -> bool {
         ticket.0 <= self.completed
     }

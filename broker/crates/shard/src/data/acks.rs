@@ -49,8 +49,8 @@ impl ProduceHandler<'_> {
         self.lanes[lane].push_pending(pending);
     }
 
-    /// Acknowledges a batch that is already in the log, with its original offset, either now or when it reaches the
-    /// requested level.
+    /// Acknowledges a batch that is already in the log, either now or when the batch reaches the requested level. The
+    /// acknowledgment contains the original offset.
     #[inline(never)]
     pub(crate) fn acknowledge_duplicate(
         &mut self,
@@ -189,7 +189,7 @@ impl ProduceHandler<'_> {
         self.acknowledge_early(cx, lane, Durability::QuorumMemory, memory_end);
     }
 
-    /// Acknowledges the batches below `end` that asked for exactly this level, which is weaker than a commit.
+    /// Acknowledges the batches below `end` that requested exactly this level. The level must be weaker than a commit.
     fn acknowledge_early(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, level: Durability, end: Lsn) {
         for position in self.lanes[lane].pending_mut().advance_level(level, end) {
             if let Some((caller, reached)) =

@@ -32,7 +32,7 @@ impl Assignment<'_> {
         self.lanes[lane].open_partitions(cx);
     }
 
-    /// Starts serving a topic's new partitions, and applies its settings to all of its partitions.
+    /// Starts serving a topic's new partitions, and applies the topic's settings to all of its partitions.
     pub fn open_partitions(&mut self, cx: &Cx<'_>, topic: &Topic) {
         let rules = BatchRules::of(topic, cx.config);
         for (partition, link) in topic.partitions() {

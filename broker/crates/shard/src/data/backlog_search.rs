@@ -1,7 +1,7 @@
 //! Computes a consumer's lag: counts the records that it will receive from a given offset, and finds the first of them.
 //!
 //! Markers, aborted records and offsets removed by compaction do not count as lag. They can be identified only by
-//! reading batch headers, which is expensive because monitoring tools query every partition of every group. The search
+//! reading batch headers. Such reads add up, because monitoring tools query every partition of every group. The search
 //! therefore reads only a little, and counts the unread offsets as records. A consumer that has caught up gets exactly
 //! 0, and one that is far behind gets an upper bound.
 //!
@@ -17,14 +17,14 @@ use corelog_protocol::message::OffsetsAnswer;
 use crate::Cx;
 use crate::step::work::cost;
 
-/// A backlog of more offsets than this is not counted exactly. A backlog that long needs no read unless it contains
-/// aborted records, because otherwise there is a real record near its start.
+/// A backlog of more offsets than this is not counted exactly. Such a backlog is read only if it contains aborted
+/// records. If it contains none, a real record must be near its start.
 pub(super) const EXACT_OFFSETS_MAX: u64 = 1_000;
 
 /// Size of one read, in bytes.
 pub(super) const READ_BYTES: u32 = 16 << 10;
 
-/// Once the search has found a record, it stops after reading this many bytes. Even without a record, it stops at the
+/// Once the search has found a record, it stops after reading this many bytes. If it finds no record, it stops at the
 /// larger limit below.
 const COUNTED_BYTES_MAX: u64 = 64 << 10;
 const SKIPPED_BYTES_MAX: u64 = 16 << 20;
@@ -47,8 +47,8 @@ impl BacklogSearch {
         Self { next: start, record_count: 0, oldest_time: None, read_bytes: 0, is_stuck: false }
     }
 
-    /// Returns the offset to read from, or `None` if the search is over. `bounds` are the bounds from when the search
-    /// started.
+    /// Returns the offset to read from, or `None` if the search is over. `bounds` holds the partition's bounds at the
+    /// start of the search.
     pub fn next_read(&self, bounds: &OffsetsAnswer) -> Option<Offset> {
         let has_enough = match self.record_count {
             0 => self.read_bytes >= SKIPPED_BYTES_MAX,

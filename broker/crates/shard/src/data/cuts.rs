@@ -17,7 +17,7 @@ const HOLD_MAX: Nanos = Nanos::from_millis(250);
 /// An attempt is abandoned after this many ticks without a message. A process pause counts as one tick.
 const SILENT_TICKS_MAX: u32 = 50;
 
-/// The restore point attempt that each of this shard's lanes is participating in.
+/// For each of this shard's lanes, the restore point attempt in which the lane is participating.
 #[derive(Debug, Default)]
 pub(crate) struct Cuts(BTreeMap<LaneId, LaneCut>);
 
@@ -34,7 +34,8 @@ struct LaneCut {
 }
 
 impl Cuts {
-    /// Runs a step, or repeats its reply. Returns `None` if the lane is not ready yet.
+    /// Runs a step, or returns the same reply again if the step has already run. Returns `None` if the lane is not
+    /// ready yet.
     pub fn on_step(
         &mut self,
         cx: &mut Cx<'_>,

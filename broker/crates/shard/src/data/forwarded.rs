@@ -1,5 +1,5 @@
-//! Batches that another shard has forwarded. A forwarded batch has no receive buffer to wait in, so it waits in a queue
-//! at its lane.
+//! Batches that another shard has forwarded. A forwarded batch has no receive buffer to wait in, so it waits in its
+//! lane's queue.
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_base::account::{Account, Use, share};
@@ -14,14 +14,14 @@ use crate::{Cx, LaneIndex};
 
 #[derive(PartialEq, Eq)]
 enum Attempt {
-    /// The batch is appended or refused, and its copy is released.
+    /// The batch has been appended or refused, and its copy has been released.
     Ended,
     WaitsForLane,
     WaitsForInspection,
 }
 
 impl ProduceHandler<'_> {
-    /// Appends a batch now, or queues it behind the earlier ones of its account and partition.
+    /// Appends a batch now, or queues it behind earlier batches from the same account for the same partition.
     #[inline(never)]
     pub(super) fn queue_forwarded(
         &mut self,

@@ -56,14 +56,14 @@ struct OffsetsJob {
 
 #[derive(Debug)]
 struct Searching {
-    /// The answer so far, with the partition bounds from when the search started. If the search finds no record, the
-    /// client starts at the high watermark in these bounds.
+    /// The answer so far, including the partition's bounds at the start of the search. If the search finds no record,
+    /// the client starts at the high watermark from these bounds.
     answer: OffsetsAnswer,
     search: Search,
     /// Whether the search has called the log. If so, the search is not abandoned at `QUOTA_WAIT_MAX`, because the
     /// client's retry would be charged for reading the same bytes again.
     is_begun: bool,
-    /// Whether the last call left a result for the next call to collect.
+    /// Whether the next call must collect a result that the last call produced.
     awaits_result: bool,
 }
 
@@ -74,7 +74,7 @@ enum Search {
         time: i64,
     },
     Timestamp(TimestampSearch),
-    /// Looking up the first batch of a long backlog in the index.
+    /// The search is using the index to find the first batch of a long backlog.
     BacklogStart(Offset),
     Backlog(BacklogSearch),
     /// The timestamp search is running on the helper thread.
@@ -119,7 +119,7 @@ impl OffsetsJobs {
         self.ready.demand()
     }
 
-    /// Retries the log call that a request was waiting for.
+    /// Retries the log call on which a request was blocked.
     pub fn retry(&mut self, id: JobId) {
         self.ready.push_back(id);
     }
@@ -237,8 +237,8 @@ impl OffsetsHandler<'_> {
         };
         let id = self.offsets.jobs.insert(job);
         self.offsets.by_caller.insert(caller, id);
-        // Run with a work budget of 0, which leaves any search to `run_ready`. That function limits the work of all
-        // requests together.
+        // Run with a work budget of 0, so that any search is deferred to `run_ready`, which limits the combined work of
+        // all requests.
         self.run(cx, id, 0);
     }
 
@@ -253,7 +253,7 @@ impl OffsetsHandler<'_> {
         }
     }
 
-    /// Continues with the first unanswered query. Searches stop after this much work.
+    /// Continues with the first unanswered query. `work` limits how much work the searches may do.
     fn run(&mut self, cx: &mut Cx<'_>, id: JobId, work: u64) {
         let stop_at = cx.work.total() + work;
         let OffsetsJobs { jobs, ready, paused, damaged, codec, .. } = &mut *self.offsets;
@@ -274,8 +274,8 @@ impl OffsetsHandler<'_> {
             };
 
             if let Some(mut answer) = searching.final_answer(cx) {
-                // Records may have been deleted during the search, which then skipped them. Report the current log
-                // start offset to match.
+                // If records were deleted during the search, the search skipped them. Report the current log start
+                // offset, which reflects that deletion.
                 if let Some(bounds) = lane.log().partition(query.partition) {
                     answer.log_start = bounds.log_start.min(answer.committed_end);
                 }
@@ -337,7 +337,7 @@ impl OffsetsHandler<'_> {
     }
 }
 
-/// The lane of a partition, if this shard leads it.
+/// Returns a partition's lane, if this shard leads that lane.
 fn readable_lane<'a>(
     cx: &Cx<'_>,
     lanes: &'a mut Lanes,
@@ -422,8 +422,8 @@ impl Searching {
         }
     }
 
-    /// Hands a copy of a batch to the helper thread to search. Ends the search if the client's account has no memory
-    /// left for the copy.
+    /// Copies a batch and asks the helper thread to search the copy. Ends the search if the client's account has no
+    /// memory left for the copy.
     fn offload(&mut self, cx: &mut Cx<'_>, loan: &Loan, id: JobId, batch: CostlyBatch) {
         let bytes = batch.body.len();
         match std::mem::replace(&mut self.search, Search::Done) {
@@ -520,7 +520,7 @@ impl Searching {
             // Ignore a record that was committed during the search, because it is past the high watermark that the
             // reply reports.
             Lookup::Found(Some(found)) if found.offset < self.answer.committed_end => {
-                // A record from a leader whose clock was ahead gets an age of 0.
+                // If a record was appended by a leader whose clock was ahead, its age is reported as 0.
                 let age_ms = |time| cx.now.wall.0.saturating_sub(time).max(0).cast_unsigned();
                 self.answer.offset_at = Some(found.offset);
                 self.answer.age_ms = found.append_time.map(age_ms);

@@ -7,8 +7,8 @@
 //!   corrected.
 //! - A retry is recognized by sequence and record count alone, because some clients rebuild the batch.
 //! - Its batch is appended even if the lane has forgotten the producer, because some clients cannot recover from a
-//!   refusal. The exception is a batch that follows an unconfirmed batch on the same connection, because once the later
-//!   batch is appended, the unconfirmed one could never be stored.
+//!   refusal. The exception is a batch that follows an unconfirmed batch on the same connection. If the later batch
+//!   were appended, the unconfirmed one could never be stored.
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::{
@@ -51,7 +51,7 @@ use crate::{Cx, LaneIndex};
 /// Why a batch was not appended.
 pub(super) enum NotAppended {
     Wait,
-    /// The caller must have the helper thread inspect the batch, and then retry.
+    /// The caller must ask the helper thread to inspect the batch, and then retry.
     Costly,
     /// The batch is new, and its transaction is not open in the lane.
     NeedsJoin,
@@ -66,7 +66,7 @@ impl From<Refusal> for NotAppended {
     }
 }
 
-/// A produce request without its batch, and the lane of its partition.
+/// A produce request (excluding its batch), together with its partition's lane.
 struct Arrival {
     caller: Caller,
     lane: LaneIndex,
@@ -251,7 +251,7 @@ impl ProduceHandler<'_> {
         Ok(())
     }
 
-    /// Like [`Self::append_batch`], but at the only durability level that a transaction may rely on.
+    /// Like [`Self::append_batch`], but always uses the one durability level that a transaction may rely on.
     #[inline(never)]
     pub(super) fn append_transactional(
         &mut self,
@@ -269,7 +269,7 @@ impl ProduceHandler<'_> {
         )
     }
 
-    /// Checks whether the lane and the budget can take a client's batch now.
+    /// Checks whether the lane and the budget have capacity for a client's batch now.
     #[inline(always)]
     fn admit_received(
         &mut self,
@@ -341,7 +341,7 @@ impl ProduceHandler<'_> {
         Ok(())
     }
 
-    /// Keeps other accounts' time slices from delaying the write group of a batch that was just appended.
+    /// Prevents other accounts' time slices from delaying the write group that contains the batch just appended.
     #[inline(never)]
     pub(super) fn pause_for_write_group(
         &self,
@@ -357,8 +357,8 @@ impl ProduceHandler<'_> {
         }
     }
 
-    /// Appends a checked batch, or detects that it is already stored. Either way, `acks` takes over the reply to its
-    /// caller.
+    /// Appends a checked batch, or detects that it is already stored. Either way, `acks` is then responsible for
+    /// replying to the batch's sender.
     pub(super) fn append_batch(
         &mut self,
         cx: &mut Cx<'_>,
@@ -506,8 +506,8 @@ impl ProduceHandler<'_> {
         announced.map_err(|error| self.on_append_error(lane, error))
     }
 
-    /// Applies the rules of the topic and of the dialect to a new batch, and appends it. `is_inspected` means that the
-    /// batch belongs to an atomic write, whose records were checked before it began.
+    /// Applies the topic's rules and the dialect's rules to a new batch, and appends the batch. `is_inspected` means
+    /// that the batch belongs to an atomic write, whose records were checked before the write began.
     #[inline(never)]
     fn inspect_and_append(
         &mut self,
@@ -564,7 +564,7 @@ impl ProduceHandler<'_> {
         NotAppended::Wait
     }
 
-    /// Appends the entry of a batch that has passed all checks, and counts it.
+    /// Appends a batch that has passed all checks as an entry, and counts the batch.
     #[inline(always)]
     fn append_entry(
         &mut self,
@@ -592,7 +592,7 @@ impl ProduceHandler<'_> {
     }
 }
 
-/// The number of the producer's open transaction in the lane. Another principal's transaction does not count.
+/// The number that identifies the producer's open transaction in the lane. Another principal's transaction is ignored.
 #[inline(always)]
 fn open_number(log: &Log, batch: &ProducerInfo, sender: &Account) -> Option<TransactionNumber> {
     let unfinished = log.transactions().get(batch.producer)?;
@@ -600,7 +600,7 @@ fn open_number(log: &Log, batch: &ProducerInfo, sender: &Account) -> Option<Tran
     (is_own && unfinished.outcome.is_none()).then_some(unfinished.number)
 }
 
-/// Checks a new batch against the transaction that its producer has in the lane.
+/// Checks a new batch against its producer's transaction in the lane.
 #[inline(never)]
 fn check_transaction(
     cx: &Cx<'_>,
@@ -627,7 +627,7 @@ fn check_transaction(
     Ok(())
 }
 
-/// Checks a received batch for another shard, and copies it out of the receive buffer.
+/// Checks a received batch that is destined for another shard, and copies the batch out of the receive buffer.
 pub(crate) fn copy_for_forwarding(
     cx: &mut Cx<'_>,
     allowed: &mut Allowed,

@@ -47,8 +47,8 @@ pub(super) fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) ->
 /// from a refusal.
 pub(super) fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> bool {
     let Dialect::Kafka { follows_unconfirmed, may_join, .. } = new.dialect else { return false };
-    // In version 2 of Kafka's transaction protocol, every transaction starts at sequence 0. So a batch with another
-    // sequence must have overtaken an earlier batch that a former leader refused.
+    // In version 2 of Kafka's transaction protocol, every transaction starts at sequence 0. If this batch has a
+    // different sequence, it must have overtaken an earlier batch that a former leader refused.
     let has_overtaken = new.checked.is_transactional && may_join && producer.sequence != 0;
     !follows_unconfirmed && !has_overtaken
 }
@@ -65,8 +65,8 @@ pub(super) fn kafka_refusal(
     let batch = new.checked.producer?;
 
     // The former leader may still have the missing batch. If we reported a gap, librdkafka would bump its epoch and
-    // resend its unacknowledged batches. After an unconfirmed batch, the connection's `Unconfirmed::awaits_retry` picks
-    // the error.
+    // resend its unacknowledged batches. If this batch follows an unconfirmed batch, the connection's
+    // `Unconfirmed::awaits_retry` picks the error.
     let may_lack_first = result == DedupResult::Unknown
         && batch.sequence != 0
         && !new.checked.is_transactional
@@ -78,9 +78,9 @@ pub(super) fn kafka_refusal(
         return (is_leader_new && !follows_unconfirmed).then_some(GAP_AFTER_LEADER_CHANGE);
     }
 
-    // After an abort, librdkafka reuses the sequence of an unacknowledged batch for other records, so only a batch of
-    // the open transaction can be a retry. Storing this batch as a new one would be wrong too, because it may be a late
-    // copy of the aborted batch.
+    // After an abort, librdkafka reuses an unacknowledged batch's sequence for other records. A batch can therefore be
+    // a retry only if the stored batch belongs to the open transaction. Storing this batch as a new one would be wrong
+    // too, because it may be a late copy of the aborted batch.
     let open = lane
         .log()
         .transactions()

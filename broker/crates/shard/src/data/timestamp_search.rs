@@ -33,7 +33,7 @@ pub(super) enum SearchStep {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct FoundRecord {
     pub offset: Offset,
-    /// The record's timestamp. `None` if the record is unreadable, in which case the record may be a match.
+    /// The record's timestamp. `None` if the record is unreadable, in which case the search cannot rule the record out.
     pub timestamp: Option<i64>,
 }
 
@@ -125,7 +125,7 @@ impl TimestampSearch {
         }
     }
 
-    /// Searches the batches of a read, and stops after one time slice. The next iteration rereads the remaining
+    /// Searches the batches that a read returned, for at most one time slice. The next iteration rereads the remaining
     /// batches.
     fn search_entries(
         &mut self,

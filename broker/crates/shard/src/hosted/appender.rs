@@ -1,4 +1,4 @@
-//! Appends a host's batches to its lane, and backs off after the log refuses one.
+//! Appends a host's batches to the host's lane, and backs off after the log refuses a batch.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::OVERLOADED;
@@ -25,7 +25,7 @@ pub struct Appender {
     failure: Option<Failure>,
 }
 
-/// A record of the log's refusal of a batch, for example because the disk reserve is exhausted.
+/// Records that the log has refused a batch, for example because the disk reserve is exhausted.
 #[derive(Clone, Copy, Debug)]
 struct Failure {
     refusal: Refusal,
@@ -38,7 +38,7 @@ impl Appender {
         self.failure().or((journal.backlog() >= BACKLOG_MAX).then_some(OVERLOADED))
     }
 
-    /// Returns the refusal of the last append, until the backoff after that refusal has elapsed.
+    /// If the last append was refused, returns that refusal until the backoff has elapsed.
     pub fn failure(&self) -> Option<Refusal> {
         self.failure.map(|failure| failure.refusal)
     }

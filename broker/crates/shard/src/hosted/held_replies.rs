@@ -46,7 +46,7 @@ impl<T> Default for HeldReplies<T> {
 }
 
 impl<T> HeldReplies<T> {
-    /// Holds a reply until the partition is committed up to `journal_end`. `heap_bytes` is an estimate for the reply.
+    /// Holds a reply until the partition is committed up to `journal_end`. `heap_bytes` is the reply's estimated size.
     pub fn hold(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,8 +1,8 @@
 //! Runs one state machine on its partition, from the replay to the end of the leadership.
 //!
-//! The machine runs ahead of the log: a request changes it immediately. That is safe because the host holds each reply
-//! until the commit, and because the machine is dropped when the leadership ends. The next leader replays only what is
-//! committed.
+//! The machine runs ahead of the log: a request changes the machine immediately. That is safe because the host holds
+//! each reply until the commit, and because the machine is dropped when the leadership ends. The next leader replays
+//! only what is committed.
 
 use std::ops::Range;
 
@@ -25,16 +25,16 @@ use crate::step::counters::ShardCounters;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// The part of a hosted state machine that its host calls. The default value is the state of an empty partition.
+/// The methods that a host calls on its state machine. The default value is the state of an empty partition.
 pub trait StateMachine: Default {
     type Record: JournalRecord;
     /// The type of a successful reply while the host holds it.
     type Reply;
 
-    /// The name of the state in log lines.
+    /// The name that log lines use for this state.
     const NAME: &'static str;
 
-    /// Applies a committed record of the object with this name.
+    /// Applies a committed record that belongs to the object with this name.
     fn replay(&mut self, cx: &Cx<'_>, name: &str, record: Self::Record);
 
     /// Upper estimate of the size of a snapshot.
@@ -54,7 +54,7 @@ pub trait StateMachine: Default {
         high_watermark: Offset,
     ) -> Reply;
 
-    /// Called when the caller will never get this reply, because its commit is overdue or the connection has closed.
+    /// Called when the caller will never get this reply, because the commit is overdue or the connection has closed.
     fn on_reply_dropped(&mut self, _: &Cx<'_>, _: &mut Journal<Self::Record>, _: Self::Reply) {}
 }
 
@@ -125,7 +125,7 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Replays a few more reads. Returns a value exactly once, when the replay is complete.
+    /// Continues the replay for a few more reads. Returns a value exactly once, when the replay is complete.
     pub fn continue_replay(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) -> Option<Replayed> {
         let replayed = self.replay.as_mut()?.advance(cx, lane, &mut self.machine)?;
         self.replay = None;
@@ -138,7 +138,7 @@ impl<M: StateMachine> Host<M> {
         Some(replayed)
     }
 
-    /// Called when a disk read completes. Ignores reads that the replay did not start.
+    /// Called when a disk read completes. Ignores the read unless the replay started it.
     pub fn on_read(&mut self, cx: &Cx<'_>, lane: &Lane, id: ReadId, read: Read, pieces: &[Piece]) {
         if let Some(replay) = &mut self.replay {
             replay.reader.on_read(cx, lane, id, read, pieces);
@@ -161,11 +161,12 @@ impl<M: StateMachine> Host<M> {
         if self.replay.is_some() {
             return;
         }
-        // Dropped replies and snapshots add to the journal, so handle them before appending the journal.
+        // Dropped replies and snapshots both add records to the journal, so handle them before the journal is appended
+        // to the log.
         self.send_replies(cx, connections, lane);
         self.advance_snapshot(cx, lane);
         self.append_journal(cx, lane);
-        // The log is refusing the journal, for example after a disk failure. Callers should not have to wait for their
+        // The log is refusing appends, for example after a disk failure. Callers should not have to wait until their
         // deadline to find that out.
         if self.appender.has_failed() && self.journal.backlog() > 0 {
             self.fail_replies(cx, connections);
@@ -198,11 +199,11 @@ impl<M: StateMachine> Host<M> {
         {
             lane.log_mut().delete_before(self.partition, offsets.start);
             *M::snapshot_counter(cx.counters) += 1;
-            // Reset the byte count only now, so that the snapshot's own bytes do not make the next snapshot due.
+            // Reset the byte count only now, so that the snapshot's own bytes do not trigger the next snapshot.
             (self.snapshot, self.bytes_since_snapshot) = (Snapshot::NotDue, 0);
         }
-        // Take a snapshot only when more bytes were written since the last one than the new snapshot will need. This
-        // way, snapshots at most double the write volume.
+        // Take a snapshot only when the bytes written since the last snapshot exceed the size of the new one. Snapshots
+        // then at most double the write volume.
         if self.snapshot == Snapshot::NotDue
             && self.bytes_since_snapshot > cx.config.groups.snapshot_bytes as usize
             && self.bytes_since_snapshot > self.machine.snapshot_bytes()
@@ -262,8 +263,7 @@ impl<M: StateMachine> Host<M> {
         }
     }
 
-    /// Closes the host and fails its held replies. Returns the state machine, which may still have requests waiting in
-    /// it.
+    /// Closes the host and fails its held replies. Returns the state machine, which may still contain waiting requests.
     pub fn close(mut self, cx: &mut Cx<'_>, connections: &mut Connections) -> M {
         self.fail_replies(cx, connections);
         self.machine
@@ -292,12 +292,12 @@ impl<M: StateMachine> Host<M> {
         lane.log().partition(self.partition).map_or(Offset(0), |bounds| bounds.next_offset)
     }
 
-    /// Whether the journal has records that are not appended.
+    /// Whether the journal contains records that have not been appended yet.
     pub fn has_backlog(&self) -> bool {
         self.journal.backlog() > 0
     }
 
-    /// Whether a read, a commit or free space in the log would give the host work.
+    /// Whether the host is waiting for a read, a commit, or free space in the log.
     pub fn is_busy(&self) -> bool {
         !self.is_replayed()
             || self.has_backlog()
@@ -317,7 +317,7 @@ impl<M: StateMachine> Host<M> {
         self.replay.as_ref().map_or(self.bytes_since_snapshot, Replay::applied_bytes)
     }
 
-    /// Heap bytes of the large records that are not appended.
+    /// Heap bytes of the large records that have not been appended yet.
     pub fn backlog_bytes(&self) -> usize {
         self.journal.own_bytes()
     }

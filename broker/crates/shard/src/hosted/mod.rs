@@ -10,9 +10,9 @@
 //! ```
 //!
 //! A host runs one state machine on its partition, for one leadership. The journal buffers the records that the machine
-//! has applied but that are not in the log yet. Each reply is held until everything that was in the journal when the
-//! reply was created is committed. A snapshot is a set of records that rebuilds the whole state, so once it is
-//! committed, the log start offset advances to it.
+//! has applied but that are not in the log yet. Each reply notes the end of the journal at its creation, and is held
+//! until the journal is committed up to that point. A snapshot is a set of records that rebuilds the whole state. Once
+//! a snapshot is committed, the log start offset therefore advances to the start of that snapshot.
 //!
 //! A new kind of state implements [`host::StateMachine`], and decides when its hosts are created and run. `groups` is
 //! the shorter example.

@@ -1,4 +1,4 @@
-//! Reads a partition for the broker itself, one read at a time. Waits for the repair of corrupt entries.
+//! Reads a partition on the broker's own behalf, one read at a time. Waits for the repair of corrupt entries.
 
 use std::ops::Range;
 
@@ -41,8 +41,8 @@ pub enum Reader {
 
 #[derive(Debug)]
 pub enum Found {
-    /// Whole entries, each with one item in `notes`. Any offsets at or after `from` that the entries skip were removed
-    /// by compaction.
+    /// Whole entries, each with one item in `notes`. If the entries skip any offsets at or after `from`, compaction has
+    /// removed those offsets.
     Entries { from: Offset, bytes: Vec<u8>, notes: Vec<EntryNote> },
     /// The result of [`Reader::start_extent`]. It has no bytes if the read failed.
     Extent { from: Offset, extent: Extent },
@@ -113,7 +113,7 @@ impl Reader {
         *self = Self::Paused { until: now + PAUSE };
     }
 
-    /// Whether this is the in-flight read of a partition's batches.
+    /// Whether this reader is waiting for this read of the partition's batches.
     pub fn awaits(&self, wanted: PartitionId, read: ReadId) -> bool {
         matches!(*self, Self::Reading { partition, id, .. } if partition == wanted && id == read)
     }
@@ -139,7 +139,7 @@ impl Reader {
         }
     }
 
-    /// The state after the log has answered a read.
+    /// Returns the reader's state after the log has responded to a read.
     fn after(
         cx: &Cx<'_>,
         lane: &Lane,
@@ -198,7 +198,7 @@ impl Reader {
         }
     }
 
-    /// Heap bytes of a result that is not taken yet.
+    /// Heap bytes of a result that has not been collected yet.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Done(Found::Entries { bytes, .. }) => bytes.len(),

@@ -23,8 +23,8 @@ pub struct Replay {
     read_owner: ReadOwner,
     pub reader: Reader,
     so_far: Replayed,
-    /// Set if a record has an unknown format. The replay then never completes, because serving without the record could
-    /// break any guarantee.
+    /// Set if a record has an unknown format. The replay then never completes, because no guarantee would be safe if
+    /// the host served requests without that record.
     has_failed: bool,
 }
 
@@ -60,8 +60,8 @@ impl Replay {
                 return None;
             }
             if self.so_far.end < bounds.log_start {
-                // The log start offset has moved past the replay position. Start over, because the records that were
-                // skipped may have deleted state that is already loaded.
+                // The log start offset has moved past the replay position. Start over, because the skipped records may
+                // have contained deletions of state that is already loaded.
                 self.so_far = Replayed { end: bounds.log_start, ..Replayed::default() };
                 *machine = M::default();
             }

@@ -1,7 +1,7 @@
 //! Runs a transaction coordinator for each partition of `__transactions` that this shard leads. The coordinator logic
 //! is in `corelog_coordinator::transaction`, and the lane side is in `data/transactions/`.
 //!
-//! A request that needs the previous transaction to end first is parked here, and retried after each change.
+//! If a request must wait for the previous transaction to end, it is parked here and retried after each change.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -32,7 +32,7 @@ use crate::{Cx, LaneIndex};
 
 /// Interval at which new coordinator partitions are loaded, transactions are timed out, and decisions are resent.
 const TICK: Nanos = Nanos::from_millis(100);
-/// The tick interval while no coordinator partition on this shard has an unfinished transaction.
+/// The tick interval while none of this shard's coordinator partitions has an unfinished transaction.
 const IDLE_TICK: Nanos = Nanos::from_millis(500);
 /// How long a request may stay parked.
 const PARKED_MAX: Nanos = Nanos::from_secs(3);
@@ -143,7 +143,7 @@ impl Coordinators {
         bounds.map(|bounds| bounds.next_offset.0).sum()
     }
 
-    /// Keeps the coordinator partitions in this lane from appending before this time.
+    /// Prevents this lane's coordinator partitions from appending until the given time.
     pub fn hold_journals(&mut self, lane: LaneIndex, until: Monotonic) {
         for hosted in self.by_id.values_mut().filter(|hosted| hosted.host.leadership().lane == lane)
         {
@@ -171,7 +171,7 @@ impl Coordinators {
         visit("transactions_timed_out", self.counts.timed_out);
     }
 
-    /// Called when a disk read for a loading coordinator partition completes.
+    /// Called when a disk read completes for a coordinator partition that is loading.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -187,7 +187,7 @@ impl Coordinators {
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
-    /// Returns a lane in which a loading coordinator partition has hit a corrupt entry since the last call.
+    /// Returns a lane in which a coordinator partition's replay has hit a corrupt entry since the last call.
     pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
         self.by_id.values_mut().find_map(|CoordinatorPartition { host, .. }| {
             host.take_damage(now).then(|| host.leadership().lane)
@@ -239,7 +239,8 @@ impl CoordinatorsHandler<'_> {
         self.connections.reply(cx, caller, result);
     }
 
-    /// Handles a message from a lane. If this shard cannot serve the message, it is dropped and the lane resends it.
+    /// Handles a message from a lane. If this shard cannot serve the message, the shard drops it and the lane resends
+    /// it.
     pub fn on_message(&mut self, cx: &mut Cx<'_>, producer: ProducerId, message: CommitMessage) {
         let partition = match message {
             CommitMessage::Confirm { .. } => self.load(cx, producer_home(producer)),
@@ -257,7 +258,7 @@ impl CoordinatorsHandler<'_> {
         let partition = self.coordinators.coordinator_partition(number).ok_or(NOT_LEADER)?;
         self.follow_leadership(cx, partition);
         let hosted = self.coordinators.by_id.get_mut(&partition).ok_or(NOT_LEADER)?;
-        // Replay a short state immediately, so that the first request does not have to be retried.
+        // If the stored state is small, replay it immediately, so that the first request does not have to be retried.
         hosted.continue_load(cx, self.lanes);
         hosted.seen_end = None;
         self.coordinators.is_busy = true;
@@ -341,8 +342,8 @@ impl CoordinatorsHandler<'_> {
         Some(change(machine, &mut context))
     }
 
-    /// Loads coordinator partitions, appends journals, sends the replies that are committed, and adds the messages for
-    /// lanes to `out`.
+    /// Loads coordinator partitions, appends journals, sends the replies that are committed, and collects in `out` the
+    /// messages that must be sent to lanes.
     pub fn advance(&mut self, cx: &mut Cx<'_>, out: &mut Vec<CommitMessage>) {
         let now = cx.now.monotonic;
         let is_tick = self.coordinators.tick_at <= now;
@@ -453,7 +454,7 @@ impl CoordinatorsHandler<'_> {
         }
     }
 
-    /// Drops the coordinator when its leadership has ended, and creates one for a new leadership.
+    /// Drops the coordinator when its leadership has ended, and creates a new coordinator when a new leadership begins.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
         let leadership = Leadership::of(partition, self.partitions, self.lanes);
         let by_id = &mut self.coordinators.by_id;
@@ -489,7 +490,7 @@ impl CoordinatorPartition {
         }
     }
 
-    /// Whether the coordinator partition has appended records that it has not yet seen committed.
+    /// Whether the coordinator partition has appended records and has not yet seen them commit.
     fn awaits_commit(&self, lanes: &Lanes) -> bool {
         self.seen_end < Some(self.host.appended_end(&lanes[self.host.leadership().lane]))
     }

@@ -1,7 +1,7 @@
 //! A batch on its way into a lane. It is checked once, by the shard that receives it.
 //!
-//! The result of the check travels with the batch, so a shard that the batch is forwarded to only rereads its header. A
-//! Kafka client's records are checked later, in `inspection`.
+//! The result of the check travels with the batch, so if the batch is forwarded, the destination shard only has to
+//! reread the header. A Kafka client's records are checked later, in `inspection`.
 
 use corelog_api::{Caller, Dialect};
 use corelog_base::account::Account;
@@ -26,7 +26,7 @@ pub struct CheckedBatch {
 }
 
 impl CheckedBatch {
-    /// Checks header and checksum, and the uncompressed records of a native client.
+    /// Checks the header and the checksum. For a native client, also checks the records if they are uncompressed.
     ///
     /// # Errors
     /// The first rule that the batch violates.
@@ -42,8 +42,8 @@ impl CheckedBatch {
         Ok(Self::of_view(partition, &batch))
     }
 
-    /// Checks the payload of a produce request. A query with an invalid header is not an error, but matches no stored
-    /// batch.
+    /// Checks the payload of a produce request. A query with an invalid header causes no error. It simply matches no
+    /// stored batch.
     ///
     /// # Errors
     /// The first rule that the batch violates.
@@ -65,7 +65,7 @@ impl CheckedBatch {
     /// Reads the header of a payload that another shard has checked.
     ///
     /// # Errors
-    /// The header is invalid, which the other shard would already have detected.
+    /// The header is invalid. The other shard should already have detected this.
     pub fn of_forwarded(
         is_query: bool,
         partition: PartitionId,
@@ -105,7 +105,7 @@ fn wrong_checksum(batch: &[u8]) -> Option<BatchError> {
     (stored != computed).then_some(BatchError::Crc { stored, computed })
 }
 
-/// A batch for a lane of this shard, about to be appended or waiting for space.
+/// A batch that is about to be appended to one of this shard's lanes, or is waiting for space there.
 #[derive(Clone, Debug)]
 pub struct NewBatch {
     pub caller: Caller,
@@ -125,7 +125,8 @@ impl NewBatch {
     }
 }
 
-/// Deadline of a produce request that was received at this time, or `Monotonic::NEVER` if it has none.
+/// Returns the deadline of a produce request that arrived at `received_at`, or `Monotonic::NEVER` if the request has no
+/// deadline.
 pub fn deadline_of(produce: &Produce, received_at: Monotonic) -> Monotonic {
     match produce.timeout_ms {
         0 => Monotonic::NEVER,

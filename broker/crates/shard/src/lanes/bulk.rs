@@ -1,9 +1,9 @@
 //! Keeps a bulk producer from queuing megabytes ahead of a quiet producer's record.
 //!
 //! A record is durable only after all earlier entries are, and a lane accepts about 5 MiB before it reports busy. So
-//! while a quiet producer is writing to this shard, each lane accepts only a limited window of bulk data, and fsyncs it
-//! before accepting more. Quiet records that arrive in the meantime get their own write group, before the next window.
-//! Without a quiet producer, there is no window.
+//! while a quiet producer is writing to this shard, each lane accepts only a limited window of bulk data, and fsyncs
+//! that data before accepting more. Quiet records that arrive in the meantime get their own write group, before the
+//! next window. Without a quiet producer, there is no window.
 
 use corelog_api::Caller;
 use corelog_base::io::connection::Conn;
@@ -11,13 +11,14 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_log::Log;
 use corelog_protocol::ids::{Lsn, ShardId};
 
-/// Size of the bulk window, which is about one millisecond of SSD writes. The last batch in a window may exceed it.
+/// Size of the bulk window. An SSD writes this much in about one millisecond. The last batch in a window may exceed the
+/// limit.
 const WINDOW_BYTES: u64 = 512 << 10;
 /// How long to expect another record from a quiet producer.
 const EXPECTED_FOR: Nanos = Nanos::from_secs(2);
 
-/// The two quiet producers on a shard that most recently waited for an fsync. Two are tracked because one of them may
-/// turn out to be a bulk producer.
+/// The last two quiet producers that waited for an fsync on this shard. Two are tracked because one of them may turn
+/// out to be a bulk producer.
 #[derive(Debug, Default)]
 pub struct QuietProducers([QuietProducer; 2]);
 
@@ -34,14 +35,14 @@ struct Origin {
     conn: Option<Conn>,
 }
 
-/// The bulk data of a lane that may not be durable yet.
+/// A lane's bulk data that may not be durable yet.
 #[derive(Debug, Default)]
 pub struct BulkWindow {
     bytes: u64,
     /// The LSN after the last bulk batch.
     bulk_end: Lsn,
-    /// The LSN after the quiet batches that waited for the bulk data. The next window opens once the log is durable up
-    /// to here.
+    /// The LSN that follows the quiet batches that were waiting behind the bulk data. The next window opens once the
+    /// log is durable up to here.
     end: Lsn,
 }
 
@@ -99,8 +100,8 @@ impl BulkWindow {
         // The log may have refused the last bulk batch, or may have been truncated.
         self.bulk_end = self.bulk_end.min(log.next_lsn());
 
-        // Only quiet batches that arrive before the bulk data is durable delay the next window. Otherwise a steady flow
-        // of quiet batches would starve the bulk producer.
+        // A quiet batch delays the next window only if the batch arrives before the bulk data is durable. Otherwise a
+        // steady flow of quiet batches would starve the bulk producer.
         if log.durable_end() < self.bulk_end {
             self.end = log.next_lsn().next();
         }

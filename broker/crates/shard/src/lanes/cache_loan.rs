@@ -6,8 +6,8 @@
 //!
 //! - when they are old,
 //! - when the shard needs the memory or the caches are at their limit (oldest first, across all lanes),
-//! - immediately, while the shard writes more per second than it can lend. Even a large cache would then cover less
-//!   than a second, and a small one makes such writes faster (decision 5).
+//! - immediately, while the shard writes more per second than it can lend. At that rate even a large cache would cover
+//!   less than a second, and a small cache makes the writes faster (decision 5).
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::ids::LaneId;
@@ -24,7 +24,7 @@ const MEASURE_EVERY: Nanos = Nanos::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct CacheLoan {
-    /// Each lane's cache usage, by lane index. These copies save a step from visiting inactive lanes.
+    /// Each lane's cache usage, by lane index. Thanks to these copies, a step does not have to visit inactive lanes.
     caches: Vec<CacheUse>,
     /// Totals over all entries of `caches`.
     cached_bytes: usize,
@@ -126,9 +126,9 @@ impl CacheLoan {
 /// The tail caches keep surplus write groups only while the shard uses at most this many bytes. The limit is half of
 /// the memory that clients can fill.
 ///
-/// The other half is for the requests of one step, and is enough for three copies of the largest batch that a topic may
-/// allow. The surplus therefore never causes a batch to be refused. A shard whose budget is small relative to its frame
-/// size lends less.
+/// The other half is kept for one step's requests. It can hold three copies of the largest batch that any topic may
+/// allow. The surplus therefore never causes a batch to be refused. If a shard's budget is small relative to its frame
+/// size, the shard lends less.
 #[inline]
 fn used_bytes_max(config: &ShardConfig) -> usize {
     let admitted = admitted_bytes(config.memory_bytes);

@@ -6,7 +6,7 @@
 //! new disk     cleared ─ copy, at a limited rate ─────────────────────                        serves
 //! ```
 //! The switch is a single metadata command, so exactly one of the two copies counts at any time. Once this process has
-//! reported a complete copy, it opens the lane again only when the metadata has ended the move.
+//! reported a complete copy, it does not reopen the lane until the metadata shows that the move has ended.
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -18,7 +18,8 @@ use corelog_replica::LaneReport;
 use super::lane::{Lane, LaneState};
 use crate::Cx;
 
-/// Timeout for transferring leadership to a follower. After it, the leader pauses anyway.
+/// Timeout for transferring leadership to a follower. After the timeout, the leader pauses even though it still leads
+/// the lane.
 const TRANSFER_WAIT: Nanos = Nanos::from_secs(5);
 /// The end of a move is reported at this interval until the metadata records it.
 const REPORT_EVERY: Nanos = Nanos::from_millis(500);
@@ -31,7 +32,8 @@ pub(crate) struct RunningMove {
 }
 
 impl Lane {
-    /// The directory to which this log may be writing a copy, or has written one that the metadata may switch to.
+    /// The target directory of this log's copy. The copy may be in progress, or it may be complete and waiting for the
+    /// metadata to switch to it.
     pub fn copy_target(&self) -> Option<DirectoryId> {
         self.disk_move.map(|running| running.of.to)
     }
@@ -56,8 +58,8 @@ impl Lane {
         }
     }
 
-    /// Forgets the move if the metadata has ended it, or if its copy was interrupted. `wanted` is the move recorded in
-    /// the metadata.
+    /// Forgets the move if the metadata shows that it has ended, or if the copy was interrupted. `wanted` is the move
+    /// recorded in the metadata.
     pub fn drop_ended_move(&mut self, cx: &mut Cx<'_>, wanted: Option<DiskMove>) {
         let Some(running) = self.disk_move else { return };
         let is_wanted = wanted == Some(running.of);
@@ -90,10 +92,10 @@ impl Lane {
         !has_followers || now >= since + TRANSFER_WAIT
     }
 
-    /// The report that ends the move, if its copy has ended and a report is due.
+    /// Returns the report that ends the move, if the copy has finished or failed and a report is due.
     pub fn due_move_report(&mut self, cx: &Cx<'_>) -> Option<LaneReport> {
         let is_complete = match self.log.copy_state()?.0 {
-            // The vote file must be closed too, because no promise may be made after the report.
+            // The vote file must be closed too, because the replica must not make any promise after sending the report.
             CopyState::Complete if self.is_closed() || self.state == LaneState::Failed => true,
             CopyState::Failed => false,
             _ => return None,

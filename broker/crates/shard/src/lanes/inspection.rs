@@ -1,10 +1,10 @@
-//! A topic's rules for its batches, and the inspection that unpacks a batch to check them.
+//! A topic's rules for its batches, and the inspection that unpacks a batch and checks it against those rules.
 //!
-//! The shard that leads the partition inspects a batch just before the append, so that a retry, or a batch that is
-//! forwarded or has to wait, is not decompressed needlessly. An ordinary batch from a native client needs no
+//! The shard that leads the partition inspects a batch just before the append. This avoids needlessly decompressing
+//! retries, forwarded batches, and batches that have to wait. An ordinary batch from a native client needs no
 //! inspection.
 //!
-//! A batch that is too costly for one step waits where it is while the helper thread unpacks a copy. It is then
+//! A batch that is too costly for one step waits where it is while the helper thread unpacks a copy. The batch is then
 //! inspected again.
 
 use std::collections::BTreeMap;
@@ -26,11 +26,11 @@ use super::batch::NewBatch;
 use crate::step::offload::TaskOwner;
 use crate::{Cx, LaneIndex, ShardConfig};
 
-/// Size of the prefix that Kafka counts in the size of a batch. In Corelog, these bytes are part of the entry header.
+/// Length of the prefix that Kafka includes in a batch's size. In Corelog, these bytes are part of the entry header.
 const KAFKA_PREFIX_BYTES: usize = 17;
 
-/// An inspection result is dropped after one to two of these intervals if its batch has not been retried, for example
-/// because the client disconnected.
+/// If a batch is not retried, for example because its client disconnected, the inspection result is dropped after one
+/// to two of these intervals.
 const SWEEP_EVERY: Nanos = Nanos::from_secs(5);
 
 /// A refusal lists at most this many records of a batch.
@@ -155,7 +155,7 @@ fn check_timestamps(
 }
 
 /// Largest batch that a shard accepts for any topic. The batch must fit into one frame to a follower or a consumer. It
-/// must also fit into a queue, which holds records of up to an eighth of the memory.
+/// must also fit into a queue, where a record may use at most an eighth of the memory.
 pub(crate) fn storable_bytes_max(config: &ShardConfig) -> usize {
     (config.memory_bytes / 8).max(config.frame_bytes_max).min(BODY_BYTES_HARD)
 }
@@ -190,23 +190,24 @@ struct Offloaded {
 /// The properties of a batch that can only be determined from its records.
 struct Contents {
     summary: RecordSummary,
-    /// Indexes of the first records without a key, if the caller has asked for them.
+    /// Indexes of the first records without a key, if the caller has asked for these indexes.
     without_keys: Vec<u32>,
 }
 
 /// The result of an inspection that did not refuse its batch.
 pub(crate) enum Inspected {
-    /// The batch is valid. `corrected_max` is the records' maximum timestamp, if a Kafka client's header states a
-    /// different one.
+    /// The batch is valid. If a Kafka client's header states the wrong maximum timestamp, `corrected_max` holds the
+    /// correct value.
     Valid { corrected_max: Option<i64> },
     /// The topic requires keys, and these records from a Kafka client have none.
     KeysMissing(Vec<u32>),
-    /// The batch must be passed to [`Inspector::offload`], and then wait.
+    /// The caller must pass the batch to [`Inspector::offload`], and the batch must then wait.
     Costly,
 }
 
 impl Inspector {
-    /// Checks the records of a batch whose header and checksum are valid, as far as the topic and the dialect require.
+    /// Checks a batch's records to the extent that the topic and the dialect require. The header and the checksum must
+    /// already be valid.
     ///
     /// # Errors
     /// The first rule that the records violate.
@@ -279,7 +280,8 @@ impl Inspector {
             }
         }
 
-        // A native client's batch is never patched. Patching would change the checksum, by which a retry is recognized.
+        // A native client's batch is never patched. Patching would change the checksum, which is used to recognize a
+        // retry.
         let needs_patch = !is_native && summary.max_timestamp != header.max_timestamp;
         Ok(Inspected::Valid { corrected_max: needs_patch.then_some(summary.max_timestamp) })
     }
@@ -309,8 +311,8 @@ impl Inspector {
         (!effort.is_exhausted()).then_some(contents)
     }
 
-    /// Gives the helper thread a copy of a costly batch, unless it already has one. If there is no memory for the copy,
-    /// the batch is retried after its account's earlier tasks.
+    /// Gives the helper thread a copy of a costly batch, unless the thread already has a copy. If there is no memory
+    /// for the copy, the batch is retried after its account's earlier tasks.
     #[cold]
     pub fn offload(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, account: &Account, new: &NewBatch) {
         let key = BatchKey::of(cx, lane, new);

@@ -1,4 +1,4 @@
-//! A lane with a replica on this shard: its log, and the requests waiting for it.
+//! A lane with a replica on this shard. Holds the log and the requests that are waiting for the log.
 //!
 //! The log decides when to write and fsync. `pending` tracks which producers to acknowledge afterwards.
 
@@ -41,7 +41,7 @@ pub enum LaneState {
 pub enum ReadRole {
     /// The partition bounds in the reply are authoritative.
     Leader,
-    /// All returned records are committed, but the leader may have earlier and later ones.
+    /// All returned records are committed, but the leader may also have earlier or later records.
     Follower,
 }
 
@@ -66,8 +66,8 @@ pub struct Lane {
     pub(super) state: LaneState,
     /// Whether recovery is complete. From then on the log may be read, even if its directory fails later.
     pub(super) is_recovered: bool,
-    /// Set when the log refused an append because its in-flight write groups are full or its next segment is not ready.
-    /// This does not mean that the disk is full. Cleared by `LogEvent::Room`.
+    /// Set when the log refused an append either because the in-flight write groups are full or because the next
+    /// segment is not ready. This does not mean that the disk is full. Cleared by `LogEvent::Room`.
     is_busy: bool,
     pending: PendingAcks,
     waiting: WaitingBatches,
@@ -81,7 +81,8 @@ pub struct Lane {
     load_readers: BTreeMap<LoadId, BTreeSet<ReadOwner>>,
     /// Reads that the log refused because too many were in flight.
     reads_to_retry: VecDeque<ReadOwner>,
-    /// Bytes and records appended and served here, and their rates per second while this replica leads.
+    /// Counts the bytes and records that were appended and served here. While this replica is the leader, also tracks
+    /// their rates per second.
     pub(super) traffic: Traffic,
     pub(super) meter: Option<Meter>,
     lost: LostRanges,
@@ -138,8 +139,8 @@ impl Lane {
         &mut self.log
     }
 
-    /// Whether the lane has work left for the next step. This must list each condition that a caller tests through
-    /// `Lanes::active`, except for deadlines and ticks. A condition may depend only on the lane.
+    /// Whether the lane has work left for the next step. This function must cover every condition that a caller tests
+    /// through `Lanes::active`, except deadlines and ticks. A condition may depend only on the lane.
     #[inline]
     pub(super) fn stays_active(&self) -> bool {
         self.log.wants_turn()
@@ -190,8 +191,7 @@ impl Lane {
         (self.state, self.is_busy) = (LaneState::Failed, false);
     }
 
-    /// Whether recovery reported this loss only because the replica is starting on empty data directories, which have
-    /// replaced lost ones.
+    /// Whether the reported loss is only the result of starting on empty data directories that replace lost ones.
     pub fn is_first_copy(&self, lost: LostFile) -> bool {
         let config = self.log.config();
         config.replicated
@@ -232,7 +232,7 @@ impl Lane {
         );
     }
 
-    /// Sets the state of a log that failed before its recovery was complete. Used only by tests.
+    /// Puts the lane into the state that results when its log fails during recovery. Used only by tests.
     pub fn fail_recovery(&mut self) {
         (self.state, self.is_recovered) = (LaneState::Failed, false);
     }
@@ -262,7 +262,7 @@ impl Lane {
         self.is_busy = true;
     }
 
-    /// Lets the waiting batches retry, because the log either has space or will refuse them permanently.
+    /// Lets the waiting batches retry, because the log now either has space or will refuse them permanently.
     pub fn clear_busy(&mut self) {
         self.is_busy = false;
     }
@@ -301,12 +301,13 @@ impl Lane {
         }
     }
 
-    /// Returns the jobs that are still waiting for a load that has delivered batches or finished.
+    /// Called when a load has delivered batches or finished. Returns the jobs that are still waiting for that load.
     pub fn take_load_readers(&mut self, load: LoadId) -> BTreeSet<ReadOwner> {
         self.load_readers.remove(&load).unwrap_or_default()
     }
 
-    /// Postpones a job's read because the log has too many in flight. The job retries when the next read completes.
+    /// Postpones a job's read because the log has too many reads in flight. The job retries when the next read
+    /// completes.
     pub fn postpone_read(&mut self, owner: ReadOwner) {
         self.reads_to_retry.push_back(owner);
     }
@@ -324,13 +325,13 @@ impl Lane {
         self.traffic.on_served(bytes);
     }
 
-    /// Records that a reader hit records that no replica has.
+    /// Notes that a reader has reached records that are missing from every replica.
     pub fn add_lost_range(&mut self, partition: PartitionId, offsets: Range<Offset>) {
         self.lost.add(partition, offsets);
     }
 
-    /// If a read found its records lost on disk but the bucket may have them, turns the result into a retriable
-    /// failure. The next read is then served from the bucket.
+    /// Turns a read result into a retriable failure if the records are lost on disk but may exist in the bucket. The
+    /// next read is then served from the bucket.
     pub fn fall_back_to_bucket(&mut self, partition: PartitionId, read: Read) -> Read {
         let lost = match read {
             Read::Corrupt { from, to } if !self.is_replicated() => from..to,
@@ -351,8 +352,8 @@ impl Lane {
         self.pending.push(pending, self.log.open_write_group_first_lsn());
     }
 
-    /// Adds a batch that the broker itself appended. No producer is waiting, but its commit must wake the partition's
-    /// consumers and queues as `bytes` of records would.
+    /// Adds a batch that the broker itself appended. No producer is waiting, but the batch's commit must wake the
+    /// partition's consumers and queues as if `bytes` bytes of records had arrived.
     pub fn push_own_batch(
         &mut self,
         partition: PartitionId,
@@ -380,7 +381,7 @@ impl Lane {
         });
     }
 
-    /// Drops the stage times of the pending batches up to and including this LSN, which have been acknowledged.
+    /// Called when the pending batches up to and including this LSN have been acknowledged. Drops their stage times.
     #[inline]
     pub fn on_answered_through(&mut self, through: Lsn) {
         if self.pending.is_empty() {
@@ -397,7 +398,8 @@ impl Lane {
         self.times.stages(pending, self.is_replicated(), now)
     }
 
-    /// The duration of the last election, if a batch appended at this time is the first one that waited for it.
+    /// Returns the duration of the last election, if the batch appended at `appended_at` is the first batch that waited
+    /// for that election.
     #[inline]
     pub fn take_election_time(&mut self, appended_at: Monotonic) -> Nanos {
         self.times.leaderless.take(appended_at)
@@ -477,13 +479,13 @@ impl Lane {
         self.replica_context.as_mut()?.replica_mut()
     }
 
-    /// Whether this is one of several replicas and does not serve as leader.
+    /// Whether the lane has several replicas and this one is not serving as leader.
     pub fn is_led_elsewhere(&self) -> bool {
         self.replica_context.as_ref().is_some_and(|context| !context.is_serving())
     }
 
-    /// Whether this is one of several replicas and accepts no batches, because it is not the leader or is transferring
-    /// leadership.
+    /// True if the lane has several replicas and this one refuses batches, either because it is not the leader or
+    /// because it is transferring leadership.
     pub fn is_refusing_batches(&self) -> bool {
         self.replica_context.as_ref().is_some_and(|context| !context.accepts_batches())
     }
@@ -495,21 +497,22 @@ impl Lane {
         self.log.uncommitted().max(self.pending.len()) >= self.log.config().uncommitted_max
     }
 
-    /// Called when the log writes everything appended so far. Records the time for the stage times.
+    /// Called when the log writes everything appended so far. Records a timestamp for computing the stage times.
     pub fn on_turn(&mut self, now: Monotonic) {
         if !self.pending.is_empty() {
             self.times.turns.reach(self.log.next_lsn(), now);
         }
     }
 
-    /// Called when the entries up to and including this LSN are durable here. Records the times for the stage times.
+    /// Called when the entries up to and including this LSN are durable here. Records timestamps for computing the
+    /// stage times.
     pub fn on_flushed(&mut self, through: Lsn, write_done_at: Monotonic, flush_done_at: Monotonic) {
         if !self.pending.is_empty() {
             self.times.flushes.reach(through.next(), (write_done_at, flush_done_at));
         }
     }
 
-    /// Records the time of a message if it came from this follower's leader.
+    /// Records a message's arrival time, if the message came from this follower's leader.
     pub fn record_leader_contact(&mut self, from: BrokerId, now: Monotonic) {
         let follower = self.replica_mut().and_then(|replica| replica.follower());
         if follower.is_some_and(|follower| follower.leader == from) {
@@ -528,7 +531,7 @@ impl Lane {
         }
     }
 
-    /// Drops partitions of deleted topics that a recovered log still contains.
+    /// If a recovered log still contains partitions of deleted topics, drops those partitions.
     pub fn drop_deleted_partitions(&mut self, view: &View) {
         // Iterate over the log's partitions, because the metadata may list far more deleted partitions.
         let known = self.log.partitions().map(|(id, _)| id);
@@ -548,7 +551,7 @@ impl Lane {
             && (awaited == Awaited::Space || self.has_room_for_bulk())
     }
 
-    /// Queues the source of a batch that the lane has just told to wait.
+    /// Queues a batch's source after the lane has told the batch to wait.
     pub fn queue_up(&mut self, account: &Account, source: Source) {
         let awaited = if self.is_busy { Awaited::Space } else { Awaited::Window };
         self.waiting.push(awaited, account, source);

@@ -52,7 +52,7 @@ impl LaneSet {
     }
 }
 
-/// A position in a scan over lanes. Unlike an iterator, it does not borrow them.
+/// A position in a scan over lanes. Unlike an iterator, a cursor does not borrow the lanes.
 #[derive(Debug, Default)]
 pub(crate) struct LaneCursor(u16);
 

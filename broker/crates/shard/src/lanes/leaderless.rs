@@ -1,5 +1,5 @@
-//! Tracks how long a lane had no leader. During an election, requests wait in their clients, where no broker can time
-//! them. The new leader therefore adds the duration of the election to its first batch.
+//! Tracks how long a lane had no leader. During an election, requests wait on the client side, where no broker can
+//! measure the wait. The new leader therefore attributes the duration of the election to its first batch.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
@@ -24,8 +24,8 @@ impl Leaderless {
         }
     }
 
-    /// Returns the time spent without a leader, but only on the first call. Returns 0 if the first batch arrived so
-    /// late that it cannot have waited for the election.
+    /// Returns the time spent without a leader, but only on the first call. Returns 0 if the first batch arrived too
+    /// late to have been waiting for the election.
     #[inline]
     pub fn take(&mut self, appended_at: Monotonic) -> Nanos {
         let Self::Ended { at, length } = *self else { return Nanos(0) };

@@ -2,7 +2,7 @@
 //!
 //! Every log creates its manifest before any other file, so the manifests show which lanes a directory contains. The
 //! manifest is deleted last. Until then, the leftovers look like a log that has lost files, and the next startup finds
-//! them again.
+//! the leftovers again.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use corelog_protocol::ids::LaneId;
 use super::replication::vote_folder;
 use crate::Cx;
 
-/// The owner field in the ids of this module's disk requests. No lane has this index.
+/// The owner number that this module uses in its disk request ids. No lane has this index.
 pub(crate) const LEFTOVERS_OWNER: u16 = u16::MAX;
 
 /// How long unused files are kept, so that an interrupted reassignment can resume with them: 30 log ticks, or 30 s. A
@@ -51,7 +51,7 @@ enum Job {
 
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers {
-    /// All folders that may contain files, each with the time since which it has been unused.
+    /// All folders that may contain files, each with the time at which it became unused.
     folders: BTreeMap<LaneFolder, Option<Monotonic>>,
     /// Directories below this number have been searched.
     searched: u16,
@@ -80,7 +80,7 @@ impl Leftovers {
         matches!(self.job, Job::Deleting(busy, _) if busy == folder)
     }
 
-    /// Whether no disk request is in flight.
+    /// True if no disk request is in flight.
     pub fn is_idle(&self) -> bool {
         matches!(self.job, Job::None)
     }
@@ -149,7 +149,7 @@ impl Leftovers {
     }
 
     /// Records this shard's lanes that have a manifest in the directory. A directory that cannot be listed is treated
-    /// as empty, which is safe because copying a replica to it would fail too.
+    /// as empty, which is safe because any attempt to copy a replica into that directory would fail too.
     fn on_searched(&mut self, cx: &Cx<'_>, directory: DirectoryId, files: &[ListedFile]) {
         self.searched = directory.0 + 1;
         let lanes = files
@@ -184,7 +184,7 @@ async fn delete(disk: Disk, LaneFolder { lane, directory }: LaneFolder) -> Resul
 
     let votes = vote_folder(directory);
     disk.remove(votes.join(&format!("{lane}.vote"))).await?;
-    // A power cut may have interrupted the creation of the vote.
+    // A power cut may have interrupted the creation of the vote file.
     disk.remove(votes.join(&format!("{lane}.new"))).await?;
     sync_if_present(votes).await?;
 

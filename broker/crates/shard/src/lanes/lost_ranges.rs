@@ -1,4 +1,5 @@
-//! A lane's offsets that no replica can read, for the health report. After a restart, readers rediscover them.
+//! Tracks, for the health report, the offsets in a lane that no replica can read. After a restart, readers rediscover
+//! these offsets.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +10,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 
 const PARTITIONS_MAX: usize = 16;
 
-/// The smallest range that covers the known losses of each partition.
+/// For each partition, the smallest range that covers its known losses.
 #[derive(Debug, Default)]
 pub struct LostRanges(BTreeMap<PartitionId, Range<Offset>>);
 

@@ -2,7 +2,7 @@
 //!
 //! A step visits only the active lanes. Every mutable borrow activates a lane, so no change can go unnoticed. The lane
 //! becomes inactive again at the end of a step that leaves it without work. An inactive lane may still have deadlines:
-//! the shard's timer knows the earliest, and `Event::Woken` activates all lanes.
+//! the shard's timer is set to the earliest deadline, and `Event::Woken` activates all lanes.
 
 pub mod batch;
 mod bulk;
@@ -54,7 +54,8 @@ pub(crate) struct Lanes {
     indexes: Vec<Option<LaneIndex>>,
     /// The data directories that have failed. Nothing is written to them any more.
     failed_directories: Vec<DirectoryId>,
-    /// Time from submitting a write group's write to its completion, and from there to the completion of its fsync.
+    /// Two latencies for each write group: from submitting the write until it completes, and from then until the fsync
+    /// completes.
     write_group_writes: RecentLatency,
     write_group_flushes: RecentLatency,
     cache_loan: CacheLoan,
@@ -112,7 +113,7 @@ impl Lanes {
         self.active.contains(lane)
     }
 
-    /// Deactivates the lanes that have no work. The shard's timer must already know their deadlines.
+    /// Deactivates the lanes that have no work. The shard's timer must already cover their deadlines.
     #[inline]
     pub fn rest(&mut self) {
         let mut cursor = LaneCursor::default();
@@ -168,7 +169,7 @@ impl Lanes {
             || config.present_directories().all(|present| present != directory)
     }
 
-    /// Closes the vote files of removed lanes, as soon as no write to them is in flight.
+    /// Closes each removed lane's vote file as soon as that file has no write in flight.
     pub fn close_votes_of_removed(&mut self, cx: &mut Cx<'_>) {
         for lane in self.indexes() {
             if self.is_removed(lane)
@@ -179,7 +180,7 @@ impl Lanes {
         }
     }
 
-    /// Reclaims the memory that the tail caches may no longer keep.
+    /// Reclaims memory that the tail caches are no longer allowed to keep.
     #[inline]
     pub fn trim_caches(&mut self, cx: &mut Cx<'_>) {
         self.cache_loan.on_step_end(cx, &mut self.list, &self.active);
@@ -222,8 +223,8 @@ impl Lanes {
         }
     }
 
-    /// Called when one of this lane's write groups is durable. Frees its spot in the window for the lanes that have
-    /// waited longest.
+    /// Called when one of this lane's write groups is durable. Frees the write group's slot in the window for the lanes
+    /// that have waited longest.
     pub fn leave_window(&mut self, now: Monotonic, lane: LaneIndex) {
         self.window_of(lane).leave(now, lane);
         while let Some(waiting) = self.window_of(lane).next_waiting() {
@@ -236,7 +237,7 @@ impl Lanes {
         self.windows.entry(self[lane].log.config().directory).or_default()
     }
 
-    /// Records how long the write and the fsync of a now durable write group took.
+    /// Called when a write group has become durable. Records how long its write and its fsync took.
     pub fn record_write_group(&mut self, now: Monotonic, write: Nanos, flush: Nanos) {
         self.write_group_writes.record(now, write);
         self.write_group_flushes.record(now, flush);
@@ -260,7 +261,8 @@ impl Lanes {
         are_closed
     }
 
-    /// Whether this directory's disk is stalled, as seen by a local leader whose followers keep completing fsyncs.
+    /// Whether this directory's disk is stalled. A local leader detects this when its own fsyncs stall while its
+    /// followers keep completing theirs.
     pub fn is_directory_stalled(&self, directory: DirectoryId) -> bool {
         self.iter()
             .filter(|lane| lane.log.config().directory == directory)

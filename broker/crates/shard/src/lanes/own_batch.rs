@@ -20,12 +20,12 @@ pub(crate) fn must_wait(lane: &Lane) -> bool {
     lane.is_busy() || lane.is_refusing_batches() || lane.is_commit_backlog_full()
 }
 
-/// Whether the lane refuses new records for lack of space, on its leader or on too many followers.
+/// Whether the lane refuses new records because the leader or too many followers are out of disk space.
 pub(crate) fn is_full(lane: &Lane) -> bool {
     lane.log.is_disk_full() || lane.leader().is_some_and(Leader::quorum_lacks_disk_space)
 }
 
-/// The kind of a batch that the broker builds. Determines whether the batch may use the disk reserve.
+/// The kind of batch that the broker is building. The kind determines whether the batch may use the disk reserve.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Contents {
     /// A journal of groups or queues.

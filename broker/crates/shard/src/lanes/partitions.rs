@@ -18,7 +18,7 @@ use crate::LaneIndex;
 const PAGE: usize = 256;
 const NONE: u32 = u32::MAX;
 
-/// Minimum length at which a waiter list is searched for invalid entries.
+/// A waiter list is searched for invalid entries only once it has reached this length.
 const WAITERS_MIN: usize = 16;
 
 /// An entry in a partition's waiter list. Valid only while the fetch is in the long poll with this number.
@@ -28,7 +28,7 @@ pub struct Waiter {
     pub wait_number: u32,
 }
 
-/// A partition of a lane with a replica here.
+/// A partition whose lane has a replica on this shard.
 #[derive(Debug)]
 pub struct Partition {
     id: PartitionId,
@@ -44,7 +44,7 @@ pub struct Partition {
     waiters: Vec<Waiter>,
     /// Length of `waiters` at which invalid entries are removed.
     compact_at: usize,
-    /// Whether the partition has watches and is not listed as touched yet.
+    /// True if the partition has watches and has not been listed as touched yet.
     is_watched: bool,
 }
 
@@ -104,7 +104,7 @@ impl Partition {
         self.waiters
     }
 
-    /// Adds a long poll. Removes invalid entries first if the list has doubled since the last time.
+    /// Adds a long poll. If the list has doubled since the last cleanup, removes the invalid entries first.
     pub fn push_waiter(&mut self, waiter: Waiter, waits: impl Fn(Waiter) -> bool) {
         if self.waiters.len() >= self.compact_at {
             self.waiters.retain(|&known| waits(known));
@@ -165,7 +165,7 @@ impl Partitions {
         Some(partition)
     }
 
-    /// Returns the traffic since the previous call for each partition that had any.
+    /// For each partition that has had traffic since the previous call, returns that traffic.
     pub fn take_traffic(&mut self) -> Vec<(PartitionId, Traffic)> {
         let mut taken = Vec::with_capacity(self.active.len());
         while let Some(id) = self.active.pop() {
@@ -224,7 +224,7 @@ impl Partitions {
         }
     }
 
-    /// Marks a partition as possibly changed, for its watches.
+    /// Marks a partition as possibly changed, so that its watches are checked.
     #[inline]
     pub fn touch(&mut self, id: PartitionId) {
         if self.get_mut(id).is_some_and(|partition| std::mem::take(&mut partition.is_watched)) {
@@ -268,7 +268,7 @@ impl Partitions {
     }
 }
 
-/// Adds a partition to a log, or applies the changed settings of its topic.
+/// Adds a partition to a log. If the log already has the partition, applies the topic's changed settings.
 pub(crate) fn open_in_log(log: &mut Log, partition: PartitionId, topic: &Topic) {
     let TopicSettings { retention_ms, retention_bytes, cleanup, .. } = topic.settings;
     log.open_partition(partition, Retention { age_ms: retention_ms, bytes: retention_bytes });

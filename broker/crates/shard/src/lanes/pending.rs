@@ -1,4 +1,4 @@
-//! The batches of a lane that are in its log and not committed yet, with the producers that wait for them.
+//! A lane's batches that are in the log but not committed yet, together with the producers that are waiting for them.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -46,8 +46,8 @@ pub struct PendingAcks {
     batches: VecDeque<PendingAck>,
     /// Lower bound of all deadlines in `batches`.
     deadline_min: Monotonic,
-    /// The end LSNs of the entries that were acknowledged before being committed, at the levels `leader_durable` and
-    /// `quorum_memory`.
+    /// For the levels `leader_durable` and `quorum_memory`, the end LSN of the entries that were acknowledged before
+    /// their commit.
     leader_durable_end: Lsn,
     quorum_memory_end: Lsn,
 }
@@ -108,7 +108,7 @@ impl PendingAcks {
     }
 
     /// Records that all entries below `end` have reached a level weaker than a commit. Returns the positions of the
-    /// batches that newly reached it. Does not visit the other batches, because there may be very many.
+    /// batches that have just reached that level. Does not visit the other batches, because there may be very many.
     pub fn advance_level(&mut self, level: Durability, end: Lsn) -> Range<usize> {
         let known_end = match level {
             Durability::LeaderDurable => &mut self.leader_durable_end,
@@ -120,7 +120,7 @@ impl PendingAcks {
         if start < end { position(start)..position(end) } else { 0..0 }
     }
 
-    /// Takes the producer of the batch at this position, if it waits for exactly this level.
+    /// Takes the producer of the batch at this position, if the producer is waiting for exactly this level.
     pub fn take_at_level(
         &mut self,
         position: usize,
@@ -147,8 +147,8 @@ impl PendingAcks {
         expired
     }
 
-    /// Called when no batch is pending. After a truncation, new entries may have lower LSNs than those that were
-    /// acknowledged.
+    /// Called when no batch is pending. After a truncation, new entries may have lower LSNs than the entries that were
+    /// already acknowledged.
     #[inline]
     pub(super) fn reset(&mut self) {
         (self.leader_durable_end, self.quorum_memory_end) = (Lsn(0), Lsn(0));

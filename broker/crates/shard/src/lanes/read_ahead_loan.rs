@@ -3,10 +3,10 @@
 //! A shard cannot distinguish a slow consumer from one that is gone, so unread batches stay until their memory is
 //! needed:
 //!
-//! - If requests need it, the oldest batches are evicted immediately.
-//! - If other consumers' read-ahead needs it, one old byte is evicted for every 32 bytes that those consumers fetch.
-//!   Consumers that compete for memory therefore cause at most 3 % more reads, and the batches of departed consumers
-//!   are still evicted eventually.
+//! - If requests need the memory, the oldest batches are evicted immediately.
+//! - If other consumers need the memory for read-ahead, one old byte is evicted for every 32 bytes that those consumers
+//!   fetch. Consumers that compete for memory therefore cause at most 3 % more reads, and the batches of departed
+//!   consumers are still evicted eventually.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_log::ColdSource;
@@ -16,10 +16,11 @@ use crate::step::admission::admitted_bytes;
 use crate::{Cx, ShardConfig};
 
 const FETCHED_BYTES_PER_DROPPED: usize = 32;
-/// Batches younger than this are evicted only for requests, because their consumer is probably about to fetch them.
+/// Batches younger than this are evicted only when requests need the memory, because a consumer is probably about to
+/// fetch these batches.
 const IDLE_AFTER: Nanos = Nanos::from_secs(1);
-/// Batches older than this are evicted for any other use of their memory. By default, Kafka consumers leave their group
-/// after a pause this long.
+/// Batches older than this are evicted whenever anything else needs their memory. By default, Kafka consumers leave
+/// their group after a pause this long.
 const ABANDONED_AFTER: Nanos = Nanos::from_secs(300);
 
 #[derive(Debug, Default)]
@@ -106,12 +107,12 @@ fn filled_percent(cx: &Cx<'_>, lanes: &[Lane], source: ColdSource) -> usize {
     }
 }
 
-/// Drops the oldest batches loaded from disk for as long as a condition holds.
+/// Keeps dropping the oldest disk-loaded batches while a condition holds.
 fn shrink(cx: &mut Cx<'_>, lanes: &mut [Lane], is_too_large: impl Fn(&Cx<'_>, &[Lane]) -> bool) {
     while is_too_large(cx, lanes) && drop_oldest(cx, lanes, ColdSource::Disk, Nanos(0)).is_some() {}
 }
 
-/// Drops the oldest unread batches across all lanes, if they have reached this age. Returns their memory in bytes.
+/// Drops the oldest unread batches across all lanes, if they have reached this age. Returns the number of bytes freed.
 ///
 /// This creates no work for the lane, so the lane may stay inactive.
 fn drop_oldest(

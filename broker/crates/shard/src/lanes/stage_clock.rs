@@ -15,7 +15,7 @@ pub struct StageClock {
     pub turns: Milestones<Monotonic>,
     /// The times at which the write and the fsync of entries completed.
     pub flushes: Milestones<(Monotonic, Monotonic)>,
-    /// The times at which entries had been sent to enough followers for a quorum.
+    /// The times by which entries had been sent to enough followers to form a quorum.
     pub replications: Milestones<Monotonic>,
     pub leaderless: Leaderless,
 }
@@ -25,7 +25,7 @@ pub struct StageClock {
 pub struct Milestones<T>(VecDeque<(Lsn, T)>);
 
 impl StageClock {
-    /// Stage times of a batch that is being acknowledged now. An unfinished stage is treated as ending now.
+    /// Returns the stage times of a batch that is being acknowledged now. An unfinished stage is treated as ending now.
     #[inline]
     pub fn stages(&self, pending: &PendingAck, is_replicated: bool, now: Monotonic) -> StageTimes {
         let PendingAck { lsn, appended_at, socket_ns, queue_ns, .. } = *pending;

@@ -31,11 +31,11 @@ pub enum Awaited {
 pub enum Source {
     /// The receive buffer of this connection.
     Connection(Conn),
-    /// The backlog of the account for this partition.
+    /// The account's backlog for this partition.
     Forwarded(PartitionId),
 }
 
-/// The batches of one account and partition that other shards have forwarded, oldest first.
+/// The batches that other shards have forwarded for one account and one partition, oldest first.
 #[derive(Debug, Default)]
 struct Backlog {
     batches: VecDeque<(NewBatch, Loan)>,
@@ -70,13 +70,13 @@ impl WaitingBatches {
         self.queues[awaited as usize].spend(account, work);
     }
 
-    /// Called when a source was served without making progress. If the source has queued up again, it keeps the first
-    /// position within its account.
+    /// Called when a source had its turn but made no progress. If the source has queued up again, it stays first among
+    /// its account's sources.
     pub fn keep_first(&mut self, awaited: Awaited, account: &Account, source: Source) {
         self.queues[awaited as usize].promote_last_if(account, |last| *last == source);
     }
 
-    /// The waiting connections. Those of the same account are in queue order.
+    /// The waiting connections. Connections that belong to the same account are listed in queue order.
     pub fn connections(&self) -> impl Iterator<Item = Conn> {
         self.queues.iter().flat_map(FairQueue::items).filter_map(|source| match source {
             Source::Connection(conn) => Some(*conn),
@@ -126,7 +126,7 @@ impl WaitingBatches {
             .map(|(batch, _)| batch.clone())
     }
 
-    /// Ends the turn of a backlog, and queues it again for its next batch.
+    /// Ends a backlog's turn, and requeues the backlog for its next batch.
     pub fn remove_oldest_forwarded(&mut self, account: &Account, partition: PartitionId) {
         let key = (partition, account.clone());
         let Some(backlog) = self.forwarded.get_mut(&key) else { return };

@@ -1,9 +1,9 @@
-//! [`WriteGroupWindow`]: when a disk is saturated, lets small write groups grow instead of the disk's queue.
+//! [`WriteGroupWindow`]: when a disk is saturated, keeps the disk's queue short by letting small write groups grow.
 //!
 //! Consider 12 busy lanes on a disk that handles 3,000 operations per second. Each lane gets one write and one fsync
-//! every 8 ms. If all of them queue at the disk, a record waits 4 ms for its write group to close, and then 8 ms in
-//! that queue. With four write groups in flight, the disk is just as busy, but the second wait is under 3 ms. The other
-//! write groups stay open and accept more records.
+//! every 8 ms. If all of them queue at the disk, a record waits 4 ms for its write group to close, and then 8 ms in the
+//! disk's queue. With four write groups in flight, the disk is just as busy, but the second wait is under 3 ms. The
+//! other write groups stay open and accept more records.
 //!
 //! A fixed limit would slow down a disk that works in parallel or merges fsyncs. The window therefore adapts to the
 //! delay, as in TCP Vegas (Brakmo and Peterson, 1995). It shrinks only while concurrent write groups take much longer
@@ -18,16 +18,18 @@ use crate::LaneIndex;
 /// Minimum size of the window. Two write groups keep a disk busy while the shard handles a completion, and both count
 /// as uncontended.
 const SIZE_MIN: usize = 2;
-/// A write group is considered to have queued if it takes this many times as long as an uncontended one.
+/// A write group is assumed to have queued at the disk if it takes this many times as long as an uncontended one.
 const QUEUED_FACTOR: u64 = 2;
 /// A write group that has been in flight for this long no longer counts against the window. Otherwise a stalled disk
 /// would keep the window full, and the waiting lanes could neither send to their followers nor notice the stall.
 const AGE_MAX: Nanos = Nanos::from_millis(100);
 
-/// One shard's small write groups in one data directory. A lane has at most one of them in flight.
+/// Tracks the small write groups that one shard writes to one data directory. Each lane has at most one such write
+/// group in flight.
 #[derive(Debug)]
 pub struct WriteGroupWindow {
-    /// Limit on write groups in flight. `usize::MAX` until a write group has queued, and again after a stall.
+    /// Limit on write groups in flight. The limit is `usize::MAX` until a write group has queued at the disk, and
+    /// returns to that value after a stall.
     size: usize,
     /// The write groups in flight, oldest first.
     in_flight: VecDeque<Flight>,
@@ -94,13 +96,13 @@ impl WriteGroupWindow {
         if time.0 <= QUEUED_FACTOR * lone_time.0 {
             self.size = self.size.saturating_add(1);
         } else if flight.others_in_flight >= SIZE_MIN {
-            // This write group had to queue at the disk. Shrink the window by at least one, and to no more than the
+            // This write group had to queue at the disk. Shrink the window by at least one. Also cap its size at the
             // number of write groups that were ahead of this one.
             self.size = (self.size - 1).min(flight.others_in_flight).max(SIZE_MIN);
         }
     }
 
-    /// Takes the lane that has waited longest, if it can enter now.
+    /// Dequeues the lane that has waited longest, if that lane can enter the window now.
     pub fn next_waiting(&mut self) -> Option<LaneIndex> {
         if self.has_room() { self.waiting.pop_front() } else { None }
     }
@@ -114,8 +116,8 @@ impl WriteGroupWindow {
 mod tests {
     use super::*;
 
-    /// Keeps 12 lanes busy on a disk that starts a write group every `interval_us`, and completes it after
-    /// `latency_us`. Returns the maximum number of write groups in flight once the window has settled.
+    /// Keeps 12 lanes busy on a simulated disk. The disk starts a write group every `interval_us`, and completes it
+    /// after `latency_us`. Returns the maximum number of write groups in flight once the window has settled.
     fn settled_queue(window: &mut WriteGroupWindow, interval_us: u64, latency_us: u64) -> usize {
         let mut disk = VecDeque::new();
         let mut free_at = Monotonic(0);

@@ -1,5 +1,5 @@
-//! The shard's role in health checking: it carries reports between brokers, and serves the latest result to clients.
-//! The evaluation itself runs elsewhere, see `corelog_health`.
+//! The shard's role in health checking: the shard carries reports between brokers, and serves the latest result to
+//! clients. The evaluation itself runs elsewhere, see `corelog_health`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use corelog_protocol::message::HealthReply;
 
 use crate::Cx;
 
-/// Maximum age of a health result that is still served. The evaluation runs every second, unless a shard does not
+/// A health result is served until it reaches this age. The evaluation runs every second, unless a shard does not
 /// respond.
 const REPLY_AGE_MAX: Nanos = Nanos::from_secs(5);
 const OUTDATED: Refusal = Refusal {
@@ -29,9 +29,10 @@ const SILENCE_MAX: Nanos = Nanos::from_secs(3);
 pub(crate) struct HealthExchange {
     /// The latest result and its arrival time. `None` until the first evaluation.
     reply: Option<(Monotonic, HealthReply)>,
-    /// The newest report of each other broker and its arrival time, until the next observation takes it.
+    /// Each other broker's newest report, with its arrival time. A report stays here until the next observation takes
+    /// it.
     inbox: BTreeMap<BrokerId, (Wall, Vec<u8>)>,
-    /// When the newest report arrived from each other broker that has sent one.
+    /// For each other broker that has sent a report, the time at which its newest report arrived.
     reported_at: BTreeMap<BrokerId, Monotonic>,
     /// The time at which [`Self::silence_of`] was first called for a broker that has sent no report.
     first_missed_at: Option<Monotonic>,
@@ -54,8 +55,8 @@ impl HealthExchange {
         self.reported_at.get(&broker).is_some_and(|at| now > *at + SILENCE_MAX)
     }
 
-    /// Returns the time since a broker's latest report. For brokers that have never reported, the time counts from the
-    /// first call of this method for any of them.
+    /// Returns the time since a broker's latest report. If a broker has never reported, the time is measured from the
+    /// first time that this method was called for any such broker.
     pub fn silence_of(&mut self, broker: BrokerId, now: Monotonic) -> Nanos {
         let reported_at = self.reported_at.get(&broker).copied();
         now - reported_at.unwrap_or_else(|| *self.first_missed_at.get_or_insert(now))

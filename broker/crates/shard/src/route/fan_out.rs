@@ -17,12 +17,13 @@ use super::{CallerIndex, reading_shard};
 use crate::Cx;
 use crate::wire::{Connections, PartResult};
 
-/// Estimated size of one shard's part of a report: its counters, its slowest requests or its disk space.
+/// Estimated size of the part that one shard contributes to a report: its counters, its slowest requests or its disk
+/// space.
 pub(super) const REPORT_BYTES: usize = 32 << 10;
 /// While fewer reports than this are in flight, a report is admitted regardless of the memory budget.
 const REPORTS_MIN: usize = 16;
 
-/// The requests of this shard's clients that wait for parts.
+/// The requests from this shard's clients that are waiting for the results of their parts.
 #[derive(Debug, Default)]
 pub(crate) struct FanOuts {
     jobs: Jobs<FanOut>,
@@ -33,14 +34,14 @@ pub(crate) struct FanOuts {
 #[derive(Debug)]
 struct FanOut {
     caller: Caller,
-    /// The positions of each part's partitions in the request, or `None` once that part has replied.
+    /// For each part, the positions in the request of that part's partitions. `None` once the part has replied.
     open_parts: Vec<Option<Vec<u16>>>,
     /// Whether the open parts have been asked to reply now.
     is_finishing: bool,
     merge: Merge,
 }
 
-/// One shard's part of a request. The caller of this module runs or forwards it.
+/// One shard's part of a request. The code that calls this module runs or forwards the part.
 pub(crate) struct Part {
     /// The shard that runs the part, or an error if the client may not use the part's partitions.
     pub shard: Result<ShardId, Refusal>,
@@ -55,7 +56,8 @@ pub(crate) enum Merged {
     FinishParts(Vec<Caller>),
 }
 
-/// The positions in a request of the partitions that one shard serves, or that are refused for one reason.
+/// A set of partitions, given as positions in the request. Either one shard serves them all, or they are all refused
+/// for the same reason.
 struct Share {
     shard: Result<ShardId, Refusal>,
     positions: Vec<u16>,
@@ -157,7 +159,7 @@ impl FanOuts {
         (0..).zip(&shares).map(part).collect()
     }
 
-    /// Adds the result of a part, and replies to the client after the last one.
+    /// Adds the result of a part. After the last part, replies to the client.
     pub fn on_part(
         &mut self,
         cx: &mut Cx<'_>,
@@ -182,7 +184,7 @@ impl FanOuts {
         Merged::FinishParts(fan_out.open_callers(id))
     }
 
-    /// Returns the callers that identify the open parts of these callers' requests.
+    /// Finds the open parts of the requests from `callers`, and returns the `Caller` value that identifies each part.
     pub fn open_parts(&self, callers: Callers) -> Vec<Caller> {
         let ids = self.by_caller.jobs_of(callers).into_iter();
         ids.filter_map(|id| Some(self.jobs.get(id)?.open_callers(id))).flatten().collect()

@@ -43,10 +43,10 @@ pub(crate) struct Forwards {
     jobs: Jobs<Forward>,
     permits: Permits<FORWARDS_MAX>,
     long_poll_permits: Permits<FORWARDS_MAX>,
-    /// The requests that may be waiting on the other shard and have not been asked to finish.
+    /// The requests that may be waiting on the other shard, excluding those that were already asked to finish.
     waiting: CallerIndex,
-    /// For each open connection, the shards to which it has sent reads or group member heartbeats. These shards must be
-    /// notified when the connection closes.
+    /// For each open connection, the shards to which the connection has sent reads or group member heartbeats. These
+    /// shards must be notified when the connection closes.
     interested_shards: BTreeMap<Conn, BTreeSet<ShardId>>,
 }
 
@@ -54,10 +54,10 @@ pub(crate) struct Forwards {
 struct Forward {
     caller: Caller,
     shard: ShardId,
-    /// Heap bytes of the request and of its reply, as far as they count against this shard's budget.
+    /// The heap bytes of the request and its reply that count against this shard's budget.
     loan: Loan,
     _permit: Charge,
-    /// Whether the request changes nothing.
+    /// Whether the request is read-only.
     is_read_only: bool,
 }
 
@@ -145,15 +145,15 @@ impl Forwards {
         }
     }
 
-    /// Tells the other shard to reply to its part of a fetch now.
+    /// Tells the other shard to finish its part of a fetch and reply now.
     pub fn finish_fetch(&mut self, cx: &mut Cx<'_>, part: Caller) {
         for (job, shard) in self.take_waiting(Callers::One(part)) {
             cx.send_to_shard(shard, ShardMessage::FinishFetch { token: token_of(part, job) });
         }
     }
 
-    /// Notifies, once each, the shards that have this connection's waiting requests, reads, members or workers. Those
-    /// shards still reply to the requests.
+    /// Notifies each shard that holds waiting requests, reads, members or workers for this connection. Each shard is
+    /// notified once, and still replies to the requests.
     pub fn on_connection_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let waiting = self.take_waiting(Callers::OfConnection(conn));
         let mut shards = self.interested_shards.remove(&conn).unwrap_or_default();
@@ -206,10 +206,10 @@ fn token_of(caller: Caller, job: JobId) -> Token {
     Token { conn: caller.conn().expect("only requests of clients are forwarded"), job }
 }
 
-/// Returns the result that a client gets in place of a reply that does not fit into the budget.
+/// Returns the substitute result that a client gets when its reply does not fit into the budget.
 fn without_contents(reply: Reply, is_read_only: bool) -> Result<Reply, Refusal> {
     let Reply::Fetched { mut partitions, .. } = reply else {
-        // If the dropped reply had leased queue records, they are delivered again when their lease ends.
+        // If the dropped reply contained leased queue records, those records are delivered again when their lease ends.
         return Err(if is_read_only { OVERLOADED } else { REPLY_DROPPED });
     };
     for fetched in partitions.iter_mut().filter(|fetched| fetched.bytes > 0) {

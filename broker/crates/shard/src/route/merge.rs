@@ -15,7 +15,8 @@ pub(super) enum Merge {
     /// The answers, in query order. Each answer starts as an error, and is replaced when the result of its part
     /// arrives.
     Offsets(Vec<OffsetsAnswer>),
-    /// The sum of the shards' reports. `None` until the first report, which is this shard's own, arrives.
+    /// The sum of the shards' reports. `None` until the first report arrives. The first report is always this shard's
+    /// own.
     Report(Report, Option<Result<Reply, Refusal>>),
 }
 
@@ -45,8 +46,8 @@ impl Merge {
         Self::Offsets(queries.iter().map(unknown).collect())
     }
 
-    /// Adds the result of the part with the partitions at these positions. Returns whether a fetch now has records or
-    /// errors, so that its other parts should wait no longer.
+    /// Adds the result of the part that covers the partitions at these positions. Returns true if a fetch now has
+    /// records or errors, in which case its other parts should stop waiting.
     pub fn add(
         &mut self,
         cx: &mut Cx<'_>,

@@ -1,5 +1,5 @@
-//! Routes a request to the shards that own its subject, and brings the replies back. Clients that know the cluster
-//! connect to the right shard, and need this only for metadata changes and for reports.
+//! Routes a request to the shards that own its subject, and brings the replies back. A client that knows the cluster
+//! connects to the right shard, and needs routing only for metadata changes and for reports.
 //!
 //! | file | subject |
 //! | --- | --- |

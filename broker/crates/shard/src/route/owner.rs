@@ -1,4 +1,4 @@
-//! Finds the shard that serves a partition, from the metadata.
+//! Uses the metadata to find the shard that serves a partition.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::{METADATA_LOST, NOT_LEADER, RECOVERING, UNKNOWN_PARTITION};
@@ -6,7 +6,7 @@ use corelog_protocol::ids::{PartitionId, ShardId};
 
 use crate::Cx;
 
-/// Returns the shard of this broker that leads a partition which this shard does not serve.
+/// For a partition that this shard does not serve, returns the shard on this broker that leads the partition.
 ///
 /// # Errors
 /// Another broker leads the partition, or no shard can serve it.
@@ -19,7 +19,7 @@ pub(crate) fn partition_owner(cx: &Cx<'_>, partition: PartitionId) -> Result<Sha
 }
 
 /// The shard that responds to a reader of a partition. `any_replica` means that a follower may serve the read. If no
-/// shard of this broker serves the partition, this shard refuses it.
+/// shard of this broker serves the partition, this shard refuses the read.
 pub(crate) fn reading_shard(cx: &Cx<'_>, partition: PartitionId, any_replica: bool) -> ShardId {
     let leader = partition_owner(cx, partition).ok();
     let follower =
@@ -27,7 +27,7 @@ pub(crate) fn reading_shard(cx: &Cx<'_>, partition: PartitionId, any_replica: bo
     leader.or_else(follower).unwrap_or(cx.config.shard)
 }
 
-/// Why a partition that is not in this shard's table cannot be served.
+/// Returns the refusal for a partition that is missing from this shard's table.
 pub(crate) fn unknown_partition(cx: &Cx<'_>, partition: PartitionId) -> Refusal {
     if cx.view.is_incomplete() {
         return METADATA_LOST;

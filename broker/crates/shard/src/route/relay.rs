@@ -1,9 +1,10 @@
-//! Passes a request to the other broker that leads its partition, and passes the result on to the caller.
+//! Passes a request to the broker that leads the request's partition, and passes the result on to the caller.
 //!
 //! ```text
 //! client ─▶ any shard ─ forward ─▶ shard 0 ═ link ═▶ shard 0 ─ forward ─▶ the partition's shard
 //! ```
-//! Only shard 0 has a link to every broker. The other broker treats that link like a client's connection, and replies on it.
+//! Only shard 0 has a link to every broker. The other broker treats that link like a client's connection, and replies
+//! on it.
 
 use std::collections::BTreeMap;
 
@@ -81,7 +82,7 @@ impl Relays {
         }
     }
 
-    /// Fails the requests that are overdue, and those to a broker whose link is `lost`.
+    /// Fails the overdue requests, and the requests that were sent to a broker whose link is `lost`.
     pub fn fail_unanswered(
         &mut self,
         cx: &mut Cx<'_>,

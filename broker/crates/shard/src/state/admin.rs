@@ -10,7 +10,7 @@ use crate::admin::{access, bucket, live_view, topics};
 use crate::hosted::queues::dead_letters::check_group_configs;
 use crate::wire::list_clients;
 
-/// The next step for an admin request that its handler has not refused.
+/// What happens next to an admin request once its handler has accepted it.
 enum Next {
     Reply(Reply),
     /// The controller makes this change, and then replies.

@@ -1,4 +1,5 @@
-//! Connects the bucket to the lanes and the keeper: passes on its responses, and carries restore point messages.
+//! Connects the bucket to the lanes and the keeper: passes on the bucket's responses, and carries restore point
+//! messages.
 //!
 //! A message for another broker goes through shard 0 of both brokers. Any message may be lost.
 
@@ -23,10 +24,11 @@ use crate::step::work::cost;
 
 /// Size of a pack, if the shard has the memory for it.
 const PACK_BYTES_MAX: usize = 16 << 20;
-/// Number of retention intervals between searches for expired records in the bucket. Each search costs bucket requests.
+/// The bucket is searched for expired records once per this many retention intervals. Each search costs bucket
+/// requests.
 const HOUSEKEEPING_TICKS: u64 = 60;
-/// Largest bucket read whose result is handled immediately. A larger read waits for a time slice, in which it is split
-/// among its readers and checksummed.
+/// Largest bucket read whose result is handled immediately. A larger result waits for a time slice, and is then
+/// checksummed and split among its readers.
 const PROMPT_READ_BYTES_MAX: usize = 64 << 10;
 
 /// The results of large reads, oldest first. Their requests still count as in flight, which bounds this queue.
@@ -120,8 +122,8 @@ impl ShardState {
         cx.view.state().bucket().is_some_and(|record| record.is_in_use()) || !self.cuts.is_empty()
     }
 
-    /// Called at the end of a step. Submits the bucket requests, and counts the memory used by bucket work against the
-    /// budget.
+    /// Called at the end of a step. Submits the bucket requests, and charges the budget for the memory that bucket work
+    /// uses.
     #[inline(never)]
     pub(super) fn submit_to_bucket(&mut self, cx: &mut Cx<'_>) {
         if cx.bucket.has_requests() {

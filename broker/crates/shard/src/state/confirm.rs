@@ -1,7 +1,7 @@
 //! Ensures that final replies are based only on up-to-date state.
 //!
 //! A broker that was paused or cut off cannot tell that it is out of date. A write would reveal that, because a write
-//! needs a quorum. A request that may be answered without a write therefore waits here, between `dispatch` and its
+//! needs a quorum. If a request may be answered without a write, it therefore waits here, between `dispatch` and its
 //! handler:
 //!
 //! | request | waits until a quorum has confirmed |
@@ -68,7 +68,7 @@ impl ShardState {
         }
     }
 
-    /// Executes the waiting requests that are confirmed by now, and refuses those that cannot be.
+    /// Executes the waiting requests that are now confirmed, and refuses those that cannot be confirmed.
     #[inline(never)]
     pub(super) fn run_confirmed(&mut self, cx: &mut Cx<'_>) {
         for _ in 0..REQUESTS_PER_STEP {
@@ -109,7 +109,7 @@ impl ShardState {
         self.merge_parts(cx);
     }
 
-    /// Cancels the waiting requests of these callers, except for changes.
+    /// Cancels the waiting requests of these callers, except the requests that make changes.
     pub(super) fn cancel_unconfirmed(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         for caller in self.unconfirmed.cancel(cx, callers) {
             self.connections.refuse(cx, caller, CANCELED);
@@ -145,7 +145,7 @@ impl ShardState {
         })
     }
 
-    /// Returns whether this shard's leadership is confirmed for every lane that the request relies on, and requests a
+    /// Returns true if this shard's leadership is confirmed for every lane that the request relies on. Also asks for a
     /// confirmation for each lane that has no ticket yet. Lanes that this shard no longer leads are skipped, because
     /// the handler will refuse the request for them.
     fn confirm_lanes(
@@ -169,7 +169,8 @@ impl ShardState {
         are_confirmed
     }
 
-    /// The replicated lanes that this shard leads, and for which a successor might answer the request differently.
+    /// Returns the lanes that need a confirmation: the replicated lanes that this shard leads and whose next leader
+    /// might answer the request differently.
     fn lanes_to_confirm(&self, request: &Request) -> Vec<LaneIndex> {
         if is_planted(Bug::LeadershipNotConfirmed) {
             return Vec::new();

@@ -67,7 +67,7 @@ impl ShardState {
         }
     }
 
-    /// Proposes queued changes and the leader's own commands, as far as the log has space.
+    /// Proposes the queued changes and the leader's own commands, as long as the log has space.
     pub(super) fn run_controller(&mut self, cx: &mut Cx<'_>) {
         let Some(mut handler) = self.controller().filter(ControllerHandler::is_open) else {
             return;
@@ -109,7 +109,7 @@ impl ShardState {
     }
 
     /// Handles everything that the group has produced: sends messages, writes records, publishes a changed view, and
-    /// replies to requests. The replies come last, since they wait for the view.
+    /// replies to requests. The replies come last, because they must wait for the view.
     pub(super) fn process_group_work(&mut self, cx: &mut Cx<'_>) {
         let Some(mut handler) = self.controller() else { return };
         let dropped = handler.run_group(cx);
@@ -125,7 +125,7 @@ impl ShardState {
             handler.answer_decided(cx, dropped);
         }
 
-        // The group may have confirmed the view, which some requests are waiting for.
+        // The group may have confirmed the view, and some requests are waiting for that confirmation.
         self.unconfirmed.wake();
     }
 
@@ -150,7 +150,7 @@ impl ShardState {
         }
     }
 
-    /// Called when recovery finds an entry that is not a record batch.
+    /// Called when recovery finds an entry other than a record batch.
     pub(super) fn on_replayed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, entry: &Replayed) {
         let is_metadata = self.lanes[lane].id() == LaneId::METADATA;
         if let Some(controller) = self.controller.as_mut().filter(|_| is_metadata) {
@@ -199,7 +199,7 @@ impl ShardState {
         }
     }
 
-    /// Delivers the report of a replica on this shard to the controller leader.
+    /// Delivers a local replica's report to the controller leader.
     pub(super) fn report_lane(&mut self, cx: &mut Cx<'_>, report: LaneReport) {
         let Some(mut handler) = self.controller() else {
             return cx.send_to_shard(ShardId(0), ShardMessage::LaneReport(report));
@@ -221,8 +221,8 @@ impl ShardState {
             }
             commands.next();
         }
-        // To keep the commands in order, propose no more after the first refusal. The remaining commands will become
-        // due again.
+        // To keep the commands in order, stop proposing at the first refusal. The remaining commands will become due
+        // again.
         if let Some(controller) = &mut self.controller {
             commands.for_each(|command| controller.on_lane_command_dropped(&command));
         }
@@ -295,7 +295,7 @@ impl ShardState {
         }
     }
 
-    /// Called when the connection to a broker's shard 0 is lost, along with any messages in flight.
+    /// Called when the connection to a broker's shard 0 is lost. Any messages in flight are lost too.
     pub(super) fn on_metadata_peer_down(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         let Some(mut handler) = self.controller() else { return };
         handler.on_link_lost(broker);
@@ -313,8 +313,8 @@ impl ShardState {
         self.unconfirmed.wake();
     }
 
-    /// Called when this broker has been removed from the cluster, according to its own state or to other brokers. Also
-    /// called when this process gives up because it is a second process with the id of a running broker.
+    /// Called when this broker has been removed from the cluster, according to either its own state or other brokers.
+    /// Also called when this process gives up because another running process already has its broker id.
     pub(super) fn leave_cluster(&mut self, cx: &mut Cx<'_>) {
         if !self.controller().is_some_and(|mut handler| handler.leave_cluster(cx)) {
             return;

@@ -1,5 +1,5 @@
-//! The shard's reaction to unreadable entries. The shard logs them, and lets the replica step down or truncate its log
-//! if they cannot be repaired.
+//! The shard's reaction to unreadable entries. The shard writes a log line about them. If they cannot be repaired, the
+//! replica steps down or truncates its log.
 
 use corelog_protocol::ids::Lsn;
 
@@ -75,8 +75,8 @@ impl ShardState {
     }
 
     /// Called when a consumer hits an unreadable entry on this leader. Returns true if the consumer should retry
-    /// instead of getting an error, because the entry may soon be repaired or another replica that has it will take
-    /// over.
+    /// instead of getting an error. That is the case if the entry may soon be repaired, or if a replica that has the
+    /// entry will take over.
     pub(super) fn steps_down_for_damage(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> bool {
         let target = &self.lanes[lane];
         if target.log().is_repairing() || target.log().is_locating_damage() {

@@ -46,8 +46,8 @@ impl ShardState {
     }
 }
 
-/// Converts a deny reason into a refusal. An unknown topic or partition id gets the same error as in a cluster without
-/// a cluster key.
+/// Converts a deny reason into a refusal. For an unknown topic or partition id, the error is the same as in a cluster
+/// that has no cluster key.
 pub(super) fn refusal_of(cx: &Cx<'_>, objection: &DenyReason) -> Refusal {
     match objection {
         DenyReason::Missing(denial) => denial.refusal(),

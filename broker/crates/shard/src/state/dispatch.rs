@@ -1,5 +1,5 @@
-//! The single entry point: every request goes through [`ShardState::dispatch`], whether a client sent it or another shard
-//! forwarded it.
+//! The single entry point: every request goes through [`ShardState::dispatch`], whether a client sent it or another
+//! shard forwarded it.
 //!
 //! ```text
 //! dispatch ─▶ check ─▶ admit ─▶ route ─┬─▶ confirm ─▶ execute ─▶ handler ─▶ Connections::reply
@@ -7,7 +7,7 @@
 //!                      limits, state   └─▶ fan out to several shards, and check each part
 //! ```
 //! Permissions are checked first, so that the reply to a forbidden request depends on nothing else (I20). A forwarded
-//! request was checked by the shard that has its client, and enters at `admit`.
+//! request enters at `admit`, because the client's shard has already checked it.
 //!
 //! `route` does not check that this shard *leads* a partition: the handler does. `docs/internals/CONTRIBUTING.md` lists
 //! the steps for a new kind of request.
@@ -106,8 +106,8 @@ impl ShardState {
         Flow::Done
     }
 
-    /// Handles a request that another broker has relayed over the link `conn`. That broker has the client's connection,
-    /// and logs the change.
+    /// Handles a request that another broker has relayed over the link `conn`. That broker owns the client's
+    /// connection, and also logs the change.
     #[inline(never)]
     pub(super) fn dispatch_relayed(
         &mut self,
@@ -135,7 +135,7 @@ impl ShardState {
         cx.set_payer(None);
     }
 
-    /// Checks whether this shard accepts the request in its current state.
+    /// Checks whether this shard, in its current state, accepts the request.
     #[inline(always)]
     pub(super) fn admit(
         &self,
@@ -347,7 +347,7 @@ impl ShardState {
         self.merge_parts(cx);
     }
 
-    /// Adds the results of parts to their fan-outs.
+    /// Merges each part's result into its fan-out.
     #[inline]
     pub(super) fn merge_parts(&mut self, cx: &mut Cx<'_>) {
         while let Some(part) = self.connections.take_part_result() {
@@ -359,7 +359,7 @@ impl ShardState {
         }
     }
 
-    /// Forces a fetch to reply with the records found so far, on whichever shard it runs.
+    /// Forces a fetch to reply with the records found so far, regardless of which shard runs the fetch.
     pub(super) fn finish_fetch(&mut self, cx: &mut Cx<'_>, caller: Caller) {
         self.forwards.finish_fetch(cx, caller);
         self.fetches.force_complete_for(Callers::One(caller));
@@ -389,8 +389,8 @@ impl ShardState {
         }
     }
 
-    /// Called when a connection will close once its last replies are sent or its last writes are read. That may take a
-    /// long time, so its reads are canceled now, on all shards (I21).
+    /// Called when a connection is about to close, but must first send its last replies or read the client's last
+    /// writes. That may take a long time, so the connection's read requests are canceled now, on all shards (I21).
     pub(super) fn on_client_leaving(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         if !self.connections.sessions().contains(conn) {
             return;

@@ -1,5 +1,5 @@
-//! The end of each step: handles log events, runs fetches, sends replies, and requests the next turn and deadline.
-//! Unless the step has a time slice, only prompt work runs here (see `step/turns.rs`).
+//! The end of each step: handles log events, runs fetches, sends replies, and requests the next turn and deadline. If
+//! the step has no time slice, only prompt work runs here (see `step/turns.rs`).
 
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::jobs::JobId;
@@ -34,7 +34,7 @@ impl ShardState {
         let mut has_read = self.watches.has_work(&self.partitions, cx.now.monotonic);
         if has_read {
             self.watches().run(cx);
-            // A fetch session reads its changed partitions in the same step that committed them.
+            // A fetch session reads its changed partitions in the same step in which the changes were committed.
             self.run_exchanges(cx);
         }
         if self.unconfirmed.demand() == Demand::Prompt {
@@ -307,8 +307,8 @@ impl ShardState {
         self.on_replica_failed(cx, lane);
         if self.lanes[lane].id() == LaneId::METADATA {
             if failure == LogFailure::LostFile {
-                // Continue with the metadata that was recovered, so that the operator can still read the topics that it
-                // lists and rescue their records.
+                // Continue with the metadata that was recovered, so that the operator can still read the topics listed
+                // there and rescue their records.
                 let report = RecoveryReport { entries_corrupt: 1, ..RecoveryReport::default() };
                 self.on_metadata_recovered(cx, &report);
             }
@@ -353,8 +353,8 @@ impl ShardState {
         }
     }
 
-    /// Schedules the ticks that are needed. It is enough to look at the active lanes: a tick's step activates all
-    /// lanes, so a lane that is otherwise inactive still gets its next tick scheduled then.
+    /// Schedules the ticks that are needed. Checking the active lanes is enough, because each tick activates all lanes.
+    /// An otherwise inactive lane therefore schedules its next tick during the current tick.
     fn schedule_ticks(&mut self, cx: &Cx<'_>) {
         let (now, is_stopping) = (cx.now.monotonic, self.lifecycle.is_stopping());
         self.timers.schedule(Tick::Connections, now, || {

@@ -1,7 +1,8 @@
-//! Collects a shard's inventory for health checks and metrics. It works in slices, so that the shard can serve its
-//! clients in between.
+//! Collects a shard's inventory for health checks and metrics. The work is done in slices, so that the shard can serve
+//! its clients in between.
 //!
-//! The parts of an inventory are therefore from slightly different moments. No decision in the shard depends on them.
+//! The parts of an inventory are therefore from slightly different moments. No decision in the shard depends on an
+//! inventory.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ use crate::{Cx, LaneIndex, Shard};
 const SLICE_ITEMS: usize = 2_048;
 /// Summarizing a group takes about 3 µs, so a group counts as this many partitions.
 const ITEMS_PER_GROUP: usize = 32;
-/// Maximum number of problems that one shard reports, separately for groups and for queues.
+/// Maximum number of problems that one shard reports. The limit applies separately to groups and to queues.
 const FAULTS_MAX: usize = 8;
 
 /// An inventory that is still being collected.
@@ -51,7 +52,8 @@ impl Default for Stage {
 }
 
 impl Shard {
-    /// Collects one slice of the inventory that the next deep [`Self::observe`] returns. Returns whether it is complete.
+    /// Collects one slice of the inventory for the next deep [`Self::observe`]. Returns true if the inventory is
+    /// complete.
     pub fn prepare_inventory(
         &mut self,
         now: Now,

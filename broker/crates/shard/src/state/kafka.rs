@@ -8,8 +8,8 @@ use crate::step::work::cost;
 use crate::wire::{Flow, KafkaBatch, Unparsed};
 
 impl ShardState {
-    /// Handles the bytes of a Kafka client until a request has to wait or is incomplete. Returns the number of bytes
-    /// consumed.
+    /// Handles a Kafka client's bytes, and stops at the first request that has to wait or is incomplete. Returns the
+    /// number of bytes consumed.
     #[inline(never)]
     pub(super) fn handle_kafka_bytes(&mut self, cx: &mut Cx<'_>, mut unparsed: Unparsed) -> usize {
         while let Some(KafkaBatch { caller, request, bytes }) =

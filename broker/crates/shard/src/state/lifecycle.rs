@@ -39,7 +39,8 @@ impl ShardState {
         }
     }
 
-    /// Reports, once, that the shard is ready to accept connections, when recovery has finished on all lanes.
+    /// When all lanes have finished recovery, reports that the shard is ready to accept connections. Reports this only
+    /// once.
     pub(super) fn check_ready(&mut self, cx: &mut Cx<'_>) {
         if self.lifecycle.is_ready() || !self.lifecycle.is_started() {
             return;
@@ -77,8 +78,8 @@ impl ShardState {
     pub(super) fn on_view(&mut self, cx: &mut Cx<'_>, view: Arc<View>) {
         let version = view.version();
         let is_first = !self.lifecycle.has_view();
-        // A view that reports incomplete metadata or this broker's removal has no new version, but must still be
-        // applied.
+        // If a view only reports that the metadata is incomplete or that this broker was removed, it has no new
+        // version. It must still be applied.
         let is_change_of_state =
             view.is_incomplete() || view.is_self_removed() && !cx.view.is_self_removed();
         if !is_first && version <= cx.view.version() && !is_change_of_state {
@@ -134,8 +135,8 @@ impl ShardState {
         self.progress_controlled_shutdown(cx);
     }
 
-    /// Stops the broker once it no longer leads anything, or when the timeout expires. Returns whether this call
-    /// stopped it.
+    /// Stops the broker once it no longer leads anything, or when the timeout expires. Returns true if this call
+    /// stopped the broker.
     pub(super) fn progress_controlled_shutdown(&mut self, cx: &mut Cx<'_>) -> bool {
         let Some(until) = self.lifecycle.transfers_until() else { return false };
         let has_others = self.links.links_up() > 0;
@@ -163,8 +164,7 @@ impl ShardState {
     }
 
     fn begin_stop(&mut self, cx: &mut Cx<'_>) {
-        // Run the queues once more, so that the jobs that workers have accepted since the last turn are recorded in the
-        // log.
+        // Run the queues once more, so that the log records the jobs that workers have accepted since the last turn.
         cx.work.begin_last_slice();
         self.run_queues(cx);
         self.lifecycle.begin_stop(cx);
@@ -181,7 +181,7 @@ impl ShardState {
         }
     }
 
-    /// Advances the stop as far as possible in this step.
+    /// Advances the shutdown as far as possible in this step.
     pub(super) fn progress_stop(&mut self, cx: &mut Cx<'_>) {
         let Some(stopping) = self.lifecycle.stopping() else { return };
         let is_late = cx.now.monotonic >= stopping.deadline;
@@ -228,7 +228,7 @@ impl ShardState {
         self.lifecycle.set_stop_stage(stage);
     }
 
-    /// Disconnects clients after the removal of this broker, so that they reconnect to other brokers. Requests in
+    /// After this broker has been removed, disconnects its clients so that they reconnect to other brokers. Requests in
     /// progress are answered first, and no new ones are accepted.
     pub(super) fn disconnect_clients(&mut self, cx: &mut Cx<'_>) {
         let is_answered = || {

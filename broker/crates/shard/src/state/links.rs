@@ -15,7 +15,8 @@ use crate::wire::{LinkInput, PeerMessage, PeerShard};
 use crate::{Cx, cluster};
 
 impl ShardState {
-    /// Recomputes the links if the view has changed, and dials those that are due. A standalone broker has no links.
+    /// Recomputes the links if the view has changed, and dials the links that are due. A standalone broker has no
+    /// links.
     pub(super) fn dial_due_links(&mut self, cx: &mut Cx<'_>) {
         if !cx.config.is_clustered() || !self.lifecycle.is_ready() || self.lifecycle.is_stopping() {
             return;
@@ -181,8 +182,9 @@ impl ShardState {
         self.on_former_process_ended(cx, broker);
     }
 
-    /// Called for a new process of a broker. The new process is blocked while the registered process still has a link,
-    /// so this sends a frame over that link. If the registered process is dead, the send makes the link close.
+    /// Called when a broker has a new process. The new process is blocked as long as the registered process still has a
+    /// link, so this function sends a frame over that link. If the registered process is dead, sending the frame causes
+    /// the link to close.
     fn probe_registered_process(&mut self, cx: &mut Cx<'_>, new: &PeerIdentity) {
         if new.cluster == cx.config.cluster
             && self.links.would_displace(cx, (new.broker, ShardId(0)), new.life)
@@ -225,14 +227,14 @@ impl ShardState {
 
     /// Called when the dialed broker has rejected this one.
     fn on_hello_refused(&mut self, cx: &mut Cx<'_>, dialed: PeerShard, error: &ErrorReply) {
-        // Act only if the rejected link is between shard 0 of both brokers. The other shards do not know whether a
+        // Act only if the rejected link connects the two brokers' shard 0. The other shards do not know whether a
         // removed broker still has to vote.
         let Some(controller) = self.controller.as_ref().filter(|_| dialed.1 == ShardId(0)) else {
             return;
         };
 
-        // This broker's directories are empty, and the cluster may know its id with different directories. In that
-        // case, ask to replace those directories, and let the reply to that claim decide what happens next.
+        // This broker's directories are empty, and the cluster may have different directories on record for this broker
+        // id. In that case, ask to replace those directories, and let the reply to that claim decide what happens next.
         let is_empty = controller.is_at_first_start();
         if is_empty && self.links.plan_claim(cx, error) {
             return;

@@ -1,6 +1,7 @@
-//! The wiring: [`ShardState`] holds all owners of a shard's state, and passes each event to the owners that it concerns.
+//! The wiring: [`ShardState`] holds all owners of a shard's state, and passes each event to the owners that it
+//! concerns.
 //!
-//! Only this folder sees all owners. It makes few decisions itself, and mostly calls them in the right order.
+//! Only this folder sees all owners. It makes few decisions itself, and mostly calls the owners in the right order.
 //!
 //! | file | subject |
 //! | --- | --- |
@@ -115,7 +116,7 @@ pub(crate) struct ShardState {
     /// Messages from coordinators and participants that this step has not sent yet.
     commit_messages: Vec<CommitMessage>,
     cuts: Cuts,
-    /// Memory used by uploads and bucket reads that counts against the budget.
+    /// The bytes that uploads and bucket reads have charged to the budget.
     bucket_bytes: usize,
     bucket_reads: bucket::ArrivedReads,
     /// Requests with parts on several shards.
@@ -322,7 +323,7 @@ impl ShardState {
         if OpIds::owner(op) == LEFTOVERS_OWNER {
             return self.on_leftovers_disk(cx, done);
         }
-        // A disk request's id identifies the lane whose log or vote file issued it.
+        // A disk request's id identifies the lane whose log or vote file issued the request.
         if let Some(lane) = lane_of_vote(OpIds::owner(op)) {
             return self.on_vote_disk(cx, lane, done);
         }
@@ -419,7 +420,7 @@ impl ShardState {
         &self.connections
     }
 
-    /// Whether no request is in flight.
+    /// True if no request is in flight.
     pub(crate) fn is_idle(&self) -> bool {
         let mut is_idle = true;
         each_waiter(|waiter| is_idle &= (waiter.is_idle)(self));

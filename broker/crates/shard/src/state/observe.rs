@@ -23,21 +23,21 @@ use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effects;
 use crate::{Cx, Shard};
 
-/// The query for recent slow requests. Its window spans two observations, so each slow request is reported twice, in
-/// case another broker misses one report.
+/// The query for recent slow requests. Its window spans two observations, so each slow request is reported twice.
+/// Another broker then sees the request even if it misses one report.
 const SLOWEST_OF_LATE: SlowRequests = SlowRequests { within_ms: 2_000 };
 /// A follower counts as out of contact after this long without a message. A healthy follower answers several heartbeats
 /// in this time.
 const FOLLOWER_SILENCE: Nanos = Nanos::from_secs(2);
 
-/// A producer eviction is reported for this long, so that a scrape every 15 s sees it.
+/// A producer eviction is reported for this long, so that a scraper that runs every 15 s sees the eviction.
 const EVICTION_REPORT_MS: u64 = 16_000;
 /// Maximum length of a bucket failure's cause in a report.
 const CAUSE_BYTES_MAX: usize = 500;
 
 impl Shard {
-    /// Returns an observation of the shard. This consumes the traffic counts and the reports since the previous call,
-    /// so a shard can have only one observer.
+    /// Returns an observation of the shard. The call consumes the traffic counts and the reports that have accumulated
+    /// since the previous call, so a shard can have only one observer.
     pub fn observe(&mut self, now: Now, memory: &mut dyn Memory, depth: Depth) -> Observation {
         let mut effects = Effects::default();
         let (state, cx) = &mut self.split(now, memory, &mut effects);
@@ -127,7 +127,8 @@ impl ShardState {
                 inspection: status.inspection,
             });
 
-        // A broker that cannot reach the bucket soon leads no lane, so no upload would reveal its failure.
+        // A broker that cannot reach the bucket soon stops leading lanes. It then uploads nothing, so no upload would
+        // reveal the failure.
         let own_failure = self.standings.own_bucket_failure(cx.now.monotonic);
         let upload_failure =
             own_failure.map(|error| (LaneId::METADATA, short_cause(&error.to_string())));

@@ -1,10 +1,10 @@
-//! Reconciles this shard's replicas with the placement in the metadata: opens, closes, moves and deletes them, and
+//! Reconciles this shard's replicas with the placement in the metadata: opens, closes, moves and deletes replicas, and
 //! reports their disk usage.
 //!
 //! A replica is open in one directory, either replicated or as the only replica. If the metadata changes the directory
 //! or the mode, the log stops and the lane is opened anew. The closed lane keeps its entry in the list until the
-//! process exits, because disk requests refer to it by index. Which lanes belong to a shard depends on the shards and
-//! pools, which may differ from boot to boot.
+//! process exits, because disk requests refer to the lane by index. The assignment of lanes to shards depends on the
+//! configured shards and pools, so it may change from one startup to the next.
 
 use std::sync::Arc;
 
@@ -30,11 +30,11 @@ const REPORT_TICKS: u64 = 1_000 / REPLICA_TICK_MS;
 #[derive(Debug, Default)]
 pub(super) struct PlacementState {
     leftovers: Leftovers,
-    /// Whether the replicas match the metadata, and none is being copied, erased or deleted. If so, no ticks are
-    /// needed.
+    /// True if the replicas match the metadata, and no replica is being copied, erased or deleted. No ticks are needed
+    /// then.
     is_settled: bool,
     ticks: u64,
-    /// The lane counts from which the open logs' memory shares were computed.
+    /// The lane counts that were used to compute each open log's memory share.
     counts: LaneCounts,
 }
 
@@ -43,13 +43,13 @@ impl PlacementState {
         !self.is_settled
     }
 
-    /// Whether no disk request is in flight, other than those of the lanes.
+    /// True if no disk request is in flight, ignoring the lanes' own requests.
     pub fn is_idle(&self) -> bool {
         self.leftovers.is_idle()
     }
 }
 
-/// Whether the view may decide where lanes are opened.
+/// Whether the view may be used to decide where lanes are opened.
 fn may_open_lanes(cx: &Cx<'_>) -> bool {
     let is_current = !cx.view.may_have_stale_placement() || cx.is_view_caught_up();
     // Corrupt metadata may simply have lost the command that set the version.
@@ -72,15 +72,15 @@ impl ShardState {
             return;
         }
         let is_first = !self.lifecycle.are_lanes_created();
-        // Metadata that is not fully readable may be outdated, so it is used only to open the lanes at startup.
+        // If the metadata is not fully readable, it may be outdated, so it is used only to open the lanes at startup.
         if cx.view.is_incomplete() && !is_first {
             self.placement.is_settled = true;
             return;
         }
         self.lifecycle.on_lanes_created();
         let view = Arc::clone(cx.view);
-        // Close replicas first, since a lane is reopened only after its old log has stopped. Delete files last, when
-        // every replica that needs them is open.
+        // Close replicas first, because a lane is reopened only after its old log has stopped. Delete files last, after
+        // every replica that needs its files has been opened.
         for lane in self.lanes.data_lanes() {
             if let Some(record) = view.lane(self.lanes[lane].id()) {
                 self.reconcile_replica(cx, lane, record);
@@ -135,7 +135,7 @@ impl ShardState {
         is_settled
     }
 
-    /// Closes an open lane if its placement has changed, and otherwise advances its move and its erasure.
+    /// Closes an open lane if its placement has changed. Otherwise advances the lane's disk move and erasure.
     fn reconcile_replica(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, record: &LaneRecord) {
         let replica = &mut self.lanes[lane];
         let is_as_opened = |placement: &Placement| {
@@ -185,7 +185,8 @@ impl ShardState {
         };
         let folder = LaneFolder { lane: record.id, directory };
         // An earlier process may have reported the disk move as complete, so the controller could still switch
-        // directories. Wait until the view contains this process's registration, which invalidates that report.
+        // directories. Wait until the view contains this process's registration, because the registration invalidates
+        // that report.
         let may_be_switched = disk_move.is_some() && !cx.is_view_caught_up();
         if self.lanes.iter().any(is_in_the_way)
             || self.placement.leftovers.is_deleting(folder)
@@ -305,7 +306,7 @@ impl ShardState {
             lane.drop_deleted_partitions(cx.view);
         }
         let (id, log) = (lane.id(), lane.log());
-        // The old files of a move may also contain the erased bytes, and so may the bucket.
+        // The erased bytes may also remain in the bucket, or in the old files that a disk move left behind.
         let is_elsewhere = |number| {
             let is_in_bucket =
                 cx.view.state().bucket().is_some_and(|bucket| bucket.awaits_erasure(id, number));
@@ -335,7 +336,7 @@ impl ShardState {
 
 /// Decides whether the files in a folder are needed. The view must be current.
 fn disposal_of(cx: &Cx<'_>, lanes: &Lanes, folder: LaneFolder) -> Disposal {
-    // Keep the files of a lane that the metadata does not know, because after a restore they may be newer than the
+    // If a lane is missing from the metadata, keep its files, because after a restore the files may be newer than the
     // metadata.
     let Some(record) = cx.view.lane(folder.lane) else { return Disposal::Keep };
     // Only the lane's own shard knows whether the files are in use.
@@ -366,7 +367,7 @@ fn disposal_of(cx: &Cx<'_>, lanes: &Lanes, folder: LaneFolder) -> Disposal {
     if placement.disk_move.is_some_and(|disk_move| disk_move.to == folder.directory) {
         return Disposal::DeleteNow;
     }
-    // The old files of a move stay until the new ones have proved to be intact.
+    // After a disk move, keep the old files until the new ones have proved to be intact.
     match lanes.index_of(folder.lane).is_some_and(is_intact) {
         true => Disposal::DeleteNow,
         false => Disposal::Keep,

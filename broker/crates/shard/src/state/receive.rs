@@ -49,7 +49,8 @@ impl ShardState {
         }
     }
 
-    /// Handles frames until one has to wait or is incomplete. Returns the number of bytes consumed.
+    /// Handles frames, and stops at the first frame that has to wait or is incomplete. Returns the number of bytes
+    /// consumed.
     fn handle_frames(&mut self, cx: &mut Cx<'_>, unparsed: Unparsed) -> usize {
         let metered = unparsed.is_metered().then(|| unparsed.conn());
         let work_before = cx.work.total();
@@ -98,7 +99,7 @@ impl ShardState {
         self.receiver().end_parse(cx, unparsed)
     }
 
-    /// Dispatches a request if the quotas of its client allow it, and charges it.
+    /// Dispatches a request if the client's quotas allow it, and charges the client for the request.
     #[inline(never)]
     pub(super) fn dispatch_metered(
         &mut self,
@@ -140,7 +141,7 @@ impl ShardState {
         true
     }
 
-    /// Gives the rest of the slice to the batches that wait for a lane.
+    /// Spends the rest of the slice on the batches that are waiting for a lane.
     pub(super) fn resume_waiting(&mut self, cx: &mut Cx<'_>) {
         // Start each slice at a different queue, because the first queue may use up the whole slice.
         let first = self.turn_order.next_batch_slice();
@@ -157,7 +158,7 @@ impl ShardState {
         }
     }
 
-    /// Continues the sessions that wait for their turn.
+    /// Resumes the sessions that are waiting for their turn.
     pub(super) fn resume_connections(&mut self, cx: &mut Cx<'_>) {
         while let Some((turn, conn)) = self.connections.sessions_mut().begin_turn(cx) {
             self.resume(cx, conn, Wait::Turn);
@@ -187,9 +188,10 @@ impl ShardState {
         }
     }
 
-    /// Resumes a session, if it is still waiting for `wait`. Returns whether it consumed any bytes.
+    /// Resumes a session, if it is still waiting for `wait`. Returns true if the session consumed any bytes.
     fn resume(&mut self, cx: &mut Cx<'_>, conn: Conn, wait: Wait) -> bool {
-        // Count each attempt as work, so that even a long list of sessions that make no progress uses up the slice.
+        // Count each attempt as work, so that a long list of sessions uses up the slice even if none of them makes
+        // progress.
         cx.work.add(cost::FRAME);
         if !self.connections.sessions().is_waiting(conn, wait) {
             return false;

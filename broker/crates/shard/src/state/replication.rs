@@ -22,7 +22,7 @@ use crate::lanes::replication::{
 use crate::step::pause::QuietWriteGroup;
 use crate::{Cx, LaneIndex};
 
-/// The batch's outcome is unknown: the next leader may or may not have it.
+/// The batch's outcome is unknown: the next leader may or may not have the batch.
 const LEADER_CHANGED: Refusal = Refusal::new(
     ErrorCode::OutcomeUnknown,
     "leadership changed before the batch was committed: it may or may not be stored",
@@ -55,7 +55,7 @@ impl ShardState {
         self.create_replica(cx, lane);
     }
 
-    /// Creates the lane's replica, if its vote and its log are known by now.
+    /// Creates the lane's replica, if the vote and the log are both available by now.
     fn create_replica(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         let is_wanted = !self.lifecycle.is_stopping() && !self.lanes.is_removed(lane);
         if is_wanted && self.lanes[lane].create_replica(cx) {
@@ -86,7 +86,7 @@ impl ShardState {
         self.with_replica(cx, lane, |replica, log, now| replica.on_view(view, log, now));
     }
 
-    /// Gives the latest metadata to the replicas of all lanes that a new view has changed.
+    /// Passes the latest metadata to the replica of each lane that changed in the new view.
     pub(super) fn apply_view_to_lanes(&mut self, cx: &mut Cx<'_>, changed: &[LaneId]) {
         for id in changed {
             if let Some(lane) = self.lanes.index_of(*id) {
@@ -103,7 +103,7 @@ impl ShardState {
         self.with_replica(cx, lane, |replica, log, now| replica.on_log_open(log, now));
     }
 
-    /// Called when the log has stopped. Returns true if it is being reopened.
+    /// Called when the log has stopped. Returns true if the log is being reopened.
     pub(super) fn reopen_log(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) -> bool {
         if self.lifecycle.is_stopping() || self.lanes.is_removed(lane) {
             return false;
@@ -138,7 +138,7 @@ impl ShardState {
         }
     }
 
-    /// Called when the data directory has failed or the lane was removed from this broker. Its replica stops
+    /// Called when the data directory has failed or the lane was removed from this broker. The lane's replica stops
     /// participating.
     pub(super) fn on_replica_failed(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         self.with_replica(cx, lane, |replica, _, _| replica.fail());
@@ -163,7 +163,7 @@ impl ShardState {
         }
     }
 
-    /// Handles a replication message from the shard of another broker.
+    /// Handles a replication message from a shard on another broker.
     pub(super) fn on_lane_message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -241,7 +241,8 @@ impl ShardState {
             true => AppendOutcome::Part(0),
         };
 
-        // A follower does not know the producers, so it treats them as quiet unless the lane receives bulk data.
+        // A follower does not know the producers, so it assumes that they are quiet unless the lane is receiving bulk
+        // data.
         let now = cx.now.monotonic;
         target.copy_inflow().add(now, entries.piece.len);
         let is_awaited = entries.piece.len > 0 && !entries.append.may_linger;
@@ -259,8 +260,8 @@ impl ShardState {
         self.execute_actions(cx, lane);
     }
 
-    /// Appends the entries that are waiting for space, now that the log may have some again. If any were dropped,
-    /// requests them from the leader.
+    /// Called when the log may have space again. Appends the entries that are waiting for space. If any entries were
+    /// dropped, requests them from the leader.
     fn append_held(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         while let Some(outcome) = self.lanes[lane].append_held(cx) {
             match outcome {
@@ -307,7 +308,8 @@ impl ShardState {
         self.replicate_lane(cx, lane);
     }
 
-    /// Called at the end of a step. Sends new entries to followers no later than they are written to disk.
+    /// Called at the end of a step. Sends new entries to the followers, either before or together with the local disk
+    /// write.
     pub(super) fn replicate_lanes(&mut self, cx: &mut Cx<'_>) {
         let mut cursor = LaneCursor::default();
         while let Some(lane) = self.lanes.next_active(&mut cursor) {
@@ -340,8 +342,8 @@ impl ShardState {
             self.lanes[lane]
                 .request_missing_entry(cx, &mut self.links.sender(&mut self.connections));
             if self.lanes[lane].log().is_damaged() {
-                // Retry, because the damage may have been found to be unrepairable while the log was busy repairing
-                // another entry.
+                // Retry, because the log may have been busy repairing another entry when this damage turned out to be
+                // unrepairable.
                 self.resolve_damage(cx, lane);
             }
         }
@@ -361,8 +363,8 @@ impl ShardState {
         }
     }
 
-    /// Steps down from all lanes on a stalled disk. A disk that stalls for one lane stalls for every lane in the same
-    /// directory, including those that are not writing right now.
+    /// Steps down from all lanes on a stalled disk. If the disk has stalled for one lane, it has stalled for every lane
+    /// in the same directory, including lanes that are not writing right now.
     fn step_down_on_stalled_disks(&mut self, cx: &mut Cx<'_>) {
         if self.lanes.iter().all(|lane| !lane.is_disk_stalled()) {
             return;
@@ -377,8 +379,9 @@ impl ShardState {
 
 /// Actions from the replicas.
 impl ShardState {
-    /// Executes the replica's actions. Then sends any due acknowledgment and entries for followers, and completes the
-    /// long polls on a lane that this follower no longer serves, so that their consumers go to the leader.
+    /// Executes the replica's actions. Then sends any acknowledgment that is due, and sends entries to the followers.
+    /// If this follower has stopped serving the lane, also completes the lane's long polls, so that the consumers
+    /// switch to the leader.
     pub(super) fn execute_actions(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         loop {
             let Some(replica) = self.lanes[lane].replica_mut() else { return };

@@ -1,4 +1,4 @@
-//! Exchanges the brokers' standings on shard 0, and passes the result to all shards and their logs.
+//! Runs on shard 0. Exchanges standings with the other brokers, and passes the result to all shards and their logs.
 
 use corelog_protocol::ids::{BrokerId, ShardId};
 
@@ -50,7 +50,8 @@ impl ShardState {
         self.on_fitness(cx, fitness);
     }
 
-    /// Applies a new result of the comparison with the other brokers. The replicas see the change on their next tick.
+    /// Applies the latest result of comparing this broker with the others. The replicas see the change on their next
+    /// tick.
     pub(super) fn on_fitness(&mut self, cx: &mut Cx<'_>, fitness: Fitness) {
         for lane in self.lanes.iter_mut() {
             lane.log_mut().set_clock_confirmed(fitness.is_clock_confirmed);

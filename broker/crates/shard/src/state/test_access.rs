@@ -1,5 +1,5 @@
-//! Direct access to a shard for simulator tests, in addition to events. Tests can inspect its queues, and force a few
-//! states that events reach only with rare timing. The driver uses none of this.
+//! Direct access to a shard for simulator tests, in addition to events. Tests can inspect the shard's queues, and force
+//! a few states that events reach only with rare timing. The driver uses none of this.
 
 use corelog_base::account::{Account, Ledger};
 use corelog_base::io::connection::Conn;
@@ -14,12 +14,12 @@ use crate::lanes::lane::Lane;
 use crate::step::effect::Effects;
 use crate::wire::loans;
 
-/// A change of a shard's state that a test makes directly.
+/// A change that a test makes directly to a shard's state.
 #[derive(Clone, Copy, Debug)]
 pub enum Intervention<'a> {
     /// Puts the partition's lane into the state that it would have if its directory had failed during recovery.
     FailRecovery(PartitionId),
-    /// The log of the partition's lane reports space although it has too little.
+    /// Makes the partition's lane report free space although its log has too little.
     ReportRoom(PartitionId),
     /// Sends arbitrary bytes as a lane message to a broker's shard 0. The payload is sent in two pieces.
     SendLaneMessage { to: BrokerId, control: &'a [u8], payload: &'a [u8] },
@@ -56,7 +56,7 @@ impl Shard {
                 state.lanes[lane_of(partition)].fail_recovery();
             }
             Intervention::ReportRoom(partition) => {
-                // The step is not finished, so that the test can deliver the turn itself.
+                // Leave the step unfinished, so that the test can deliver the turn itself.
                 state.lanes[lane_of(partition)].clear_busy();
                 return true;
             }
@@ -100,18 +100,18 @@ impl Shard {
         self.lane_of(partition).is_busy()
     }
 
-    /// Number of segments of a lane's replica here.
+    /// Number of segments in this shard's replica of the lane.
     pub fn segment_count(&self, lane: LaneId) -> usize {
         let index = self.state.lanes.index_of(lane).expect("a replica is here");
         self.state.lanes[index].log().segment_count()
     }
 
-    /// Whether a lane that has lost a file is not being served, or is still being copied again from other replicas.
+    /// True if a lane has lost a file and is either out of service or still being recopied from other replicas.
     pub fn has_lost_file(&self) -> bool {
         self.state.lanes.iter().any(|lane| lane.log().lost_file().is_some())
     }
 
-    /// Whether this lane's files in this directory are a copy in progress rather than a log.
+    /// Whether this lane's files in this directory are an unfinished copy, as opposed to a log.
     pub fn is_copying(&self, lane: LaneId, to: DirectoryId) -> bool {
         self.state.lanes.iter().any(|it| it.id() == lane && it.copy_target() == Some(to))
     }
@@ -131,14 +131,15 @@ impl Shard {
         loans::borrower(self.state.connections.sessions(), conn)
     }
 
-    /// Like [`Self::is_idle`], but for a shard whose groups have members or offsets, which outlive all connections.
+    /// Like [`Self::is_idle`], but for a shard whose groups have members or offsets. Members and offsets outlive all
+    /// connections.
     pub fn is_idle_but_for_groups(&self) -> bool {
         self.state.is_idle()
             && self.held_bytes()
                 == self.state.groups.held_bytes() + self.state.coordinators.held_bytes()
     }
 
-    /// Whether a queue stays in memory so that the health check can report its problem, such as lost jobs.
+    /// Whether a queue stays in memory so that the health check can report the queue's problem, such as lost jobs.
     pub fn has_queue_problems(&self) -> bool {
         self.state.queues.has_problems()
     }

@@ -99,8 +99,8 @@ impl ShardState {
             || !self.commit_messages.is_empty()
     }
 
-    /// Called at the end of a step. Lets coordinators and lanes run the work that is no longer blocked, and sends their
-    /// messages.
+    /// Called at the end of a step. Lets coordinators and lanes run the work that is no longer blocked, and sends the
+    /// resulting messages.
     #[inline(never)]
     pub(super) fn run_transactions(&mut self, cx: &mut Cx<'_>) {
         for _ in 0..ROUNDS_MAX {

@@ -1,8 +1,8 @@
 //! Decides what an `Event::Turn` does, and when the shard needs the next one.
 //!
-//! Effects are applied only after their step, so running a time slice would delay the writes of the same turn. A turn
-//! in which write groups are due therefore does nothing else. The following turn then goes to the waiters, however many
-//! write groups are due again.
+//! Effects are applied only after the step that produced them, so running a time slice would delay the writes of the
+//! same turn. If write groups are due, the turn therefore does nothing else. The following turn then goes to the
+//! waiters, even if more write groups are due by then.
 
 use corelog_base::io::time::Monotonic;
 
@@ -15,11 +15,11 @@ use crate::step::turns::Demand;
 pub(super) struct TurnOrder {
     /// Whether a waiter had work at the end of the last step.
     has_demand: bool,
-    /// Whether a turn since the last slice was spent only on closing write groups, although a waiter had work.
+    /// True if, since the last slice, a turn has only closed write groups although a waiter had work.
     has_skipped_waiters: bool,
     /// Position of the waiter with which the next slice begins.
     first_waiter: usize,
-    /// Number of slices that the batches in the lanes' queues have had.
+    /// Number of slices given so far to the batches in the lanes' queues.
     batch_slices: u64,
 }
 
@@ -46,7 +46,7 @@ impl ShardState {
         self.lanes.close_write_groups(cx);
     }
 
-    /// Whether a log wants to write its open write group, or to offer it to the followers.
+    /// Whether any log is ready to write its open write group, or to offer that write group to the followers.
     #[inline]
     fn are_write_groups_due(&self) -> bool {
         self.lanes.active().any(|lane| lane.log().wants_turn())
@@ -84,7 +84,7 @@ impl ShardState {
         }
     }
 
-    /// Asks the driver for a turn if work can proceed now, and tells it the earliest deadline.
+    /// Asks the driver for a turn if work can proceed now, and reports the earliest deadline to the driver.
     pub(super) fn request_turn_and_wake(&mut self, cx: &mut Cx<'_>) {
         let mut demand = Demand::None;
         let mut earliest = Monotonic::NEVER;

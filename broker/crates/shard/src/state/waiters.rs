@@ -1,7 +1,7 @@
 //! The single list of all pending work in a shard. Turns, the timer and the idle check are all derived from it.
 //!
-//! Each waiter represents one kind of pending work. It is polled after each step, so no handler has to remember to wake
-//! it.
+//! Each waiter represents one kind of pending work. Every waiter is polled after each step, so no handler has to
+//! remember to wake a waiter.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::LANE_WAKE_MS_MIN;
@@ -13,8 +13,8 @@ use crate::lanes::lane::Lane;
 use crate::step::turns::Demand;
 
 pub(super) struct Waiter {
-    /// Returns whether the waiter has work, and how urgent it is. This function and `deadline` run in each step, so
-    /// when there is no work, both must read no more than a few fields.
+    /// Returns whether the waiter has work, and how urgent that work is. This function and `deadline` run in each step,
+    /// so they may read only a few fields when there is no work.
     pub demand: fn(&ShardState, &Cx<'_>) -> Demand,
     /// Continues the work. Runs in a turn that meets the waiter's demand.
     pub on_turn: fn(&mut ShardState, &mut Cx<'_>),
@@ -31,8 +31,8 @@ pub(super) struct Waiter {
 /// These are calls rather than an array, so that the compiler inlines each function and drops the empty ones.
 #[inline(always)]
 pub(super) fn each_waiter(mut visit: impl FnMut(Waiter)) {
-    // The queues come right before the batches, so that waiting producers cannot lock the queues' journal out of a busy
-    // log.
+    // The queues come right before the batches, so that the queues can still append their journal when producers are
+    // competing for a busy log.
     visit(QUEUES);
     visit(BATCHES);
     visit(CONNECTIONS);
@@ -54,8 +54,8 @@ pub(super) fn each_waiter(mut visit: impl FnMut(Waiter)) {
     visit(SHUTDOWN);
 }
 
-/// The defaults, which do nothing. A waiter without its own `on_turn` or `on_woken` only needs some step to run,
-/// because `finish_step` continues its work.
+/// The defaults, which do nothing. If a waiter has no `on_turn` or `on_woken` of its own, `finish_step` continues its
+/// work, so any step will do.
 const DEFAULTS: Waiter = Waiter {
     demand: |_, _| Demand::None,
     on_turn: |_, _| {},
@@ -170,7 +170,7 @@ const DELETIONS: Waiter = Waiter {
     ..DEFAULTS
 };
 
-/// Requests that other shards or brokers answer.
+/// Requests that are waiting for a reply from another shard or broker.
 const ROUTED: Waiter = Waiter {
     deadline: |state, _| state.relays.next_deadline(),
     on_woken: |state, cx| state.relays.fail_unanswered(cx, &mut state.connections, None),
@@ -179,7 +179,7 @@ const ROUTED: Waiter = Waiter {
 };
 
 const LOGINS: Waiter = Waiter {
-    // Demand prompt work, because a pause of the time slices must not delay revoking a permission.
+    // Demand prompt work, because a revoked permission must take effect even while the time slices are paused.
     demand: |state, _| Demand::prompt_if(state.intake.is_reviewing()),
     deadline: |state, _| state.intake.logins().next_wake(),
     on_woken: |state, cx| state.intake.login(&mut state.connections).wake(cx),
@@ -220,7 +220,7 @@ const SHUTDOWN: Waiter =
 fn lane_deadline(lane: &Lane, now: Monotonic) -> Monotonic {
     let mut due = lane.log().next_deadline().unwrap_or(Monotonic::NEVER);
     if due <= now {
-        // A log whose deadline has passed is waiting for the disk. Waking it immediately would change nothing.
+        // If a log's deadline has passed, the log is waiting for the disk. Waking it immediately would change nothing.
         due = now + Nanos::from_millis(LANE_WAKE_MS_MIN);
     }
     due.min(lane.pending().deadline_min())

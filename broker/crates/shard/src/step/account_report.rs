@@ -23,8 +23,9 @@ impl Cx<'_> {
         used
     }
 
-    /// Returns the amount of a resource that the memory budget still allows. The budget limits only borrowed memory,
-    /// which competes with stored state and the logs' buffers. The ledger for borrowed memory does not count those.
+    /// Returns the amount of a resource that the memory budget still allows. The only resource that the budget limits
+    /// is borrowed memory. Stored state and the logs' buffers use the same budget, but the ledger for borrowed memory
+    /// does not count them.
     fn room_in_budget(&self, resource: Resource, held: usize) -> u64 {
         if resource != Resource::Borrowed {
             return u64::MAX;

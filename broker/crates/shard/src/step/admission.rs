@@ -1,15 +1,16 @@
 //! A shard's memory budget, and how much of it each account may use (I12, I24).
 //!
 //! The budget counts the pool's buffers, and the heap bytes of waiting requests and stored state. An account may borrow
-//! its share, which is three quarters of what all other uses leave free below the first threshold, so the largest
-//! holder runs out first. Above that threshold, the less a client holds, the further it may fill the budget:
+//! up to its share. The share is three quarters of the memory below the first threshold that all other uses leave free.
+//! The largest holder therefore runs out first. Above that threshold, the less a client holds, the further it may fill
+//! the budget:
 //!
 //! ```text
 //! 64ths  0 ─ shares ─ 42 ─ quiet ─ 43 ─ modest ─ 47 ─ heartbeats, ─ 48 ─ small ─ 52 ─ admins ─ 56 ─ replication, ─ 64
 //!                        connections   accounts       own work         accounts                     commits, replies
 //! ```
 //!
-//! While `dispatch` handles a request, its client is the payer, and `Cx::can_hold` refers to that client.
+//! While `dispatch` handles a request, the request's client is the payer, and `Cx::can_hold` refers to that client.
 
 use corelog_base::account::{Account, Use, share};
 use corelog_base::io::memory::slot_bytes;
@@ -21,7 +22,7 @@ use super::loan::{Loan, Priority, QUIET_BYTES};
 
 /// The thresholds in the diagram above, in 64ths of the budget. Modest and small accounts each have two thresholds. An
 /// account may use the higher one only if its whole tenant is also modest or small. This keeps a client with many
-/// client ids from using up the reserve meant for other addresses.
+/// client ids from using up the reserve that is meant for other addresses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Line {
     Shares = 42,
@@ -74,7 +75,7 @@ impl Cx<'_> {
         self.memory.used_bytes() + *self.held_bytes
     }
 
-    /// Whether even an account without any loan would get only a small share.
+    /// True if memory is so short that even an account with no loans would get only a small share.
     pub fn is_memory_short(&self) -> bool {
         self.room_below(Line::Shares) < self.config.memory_bytes / 16
     }
@@ -118,14 +119,14 @@ impl Cx<'_> {
         share.room().max(by_priority).max(by_account).max(self.room_as_light(loan, &share))
     }
 
-    /// Bytes that the holder may add to its watches. Watches are long-lived, so they leave part of the share for
-    /// requests.
+    /// Bytes that the holder may add to its watches. Watches are long-lived, so they must leave part of the share free
+    /// for requests.
     pub fn room_for_watches(&self, loan: &Loan) -> usize {
         self.lasting_room(loan, self.config.memory_bytes / 16)
     }
 
-    /// Bytes that the holder may add to its fetch sessions. A session without watches saves little, so sessions hit
-    /// their limit before watches do.
+    /// Bytes that the holder may add to its fetch sessions. A session saves little work unless it has watches, so
+    /// sessions are made to hit their limit before watches do.
     pub fn room_for_sessions(&self, loan: &Loan) -> usize {
         self.lasting_room(loan, self.config.memory_bytes / 8)
     }
@@ -136,22 +137,25 @@ impl Cx<'_> {
         share.room().saturating_sub(spared_bytes).max(as_small)
     }
 
-    /// Whether this connection's account has nearly used up its share, which shrinks as the shard fills.
+    /// Whether this connection's account has nearly used up its share. The share shrinks as the shard's memory fills
+    /// up.
     ///
-    /// A small tenant is never short of memory (I24). Its accounts count together, because client ids cost nothing.
+    /// A small tenant is never short of memory (I24). A tenant's accounts are counted together, because a client can
+    /// create new client ids for free.
     pub fn is_short_of_memory(&self, loan: &Loan) -> bool {
         self.share_of(loan.charge().held_by_account()).room() < self.config.memory_bytes / 16
             && loan.charge().held_by_tenant() > self.small_bytes()
     }
 
-    /// Whether this connection is not quiet, and its account is both short of memory and larger than modest.
+    /// True if all of these hold: the connection is not quiet, its account is short of memory, and its account is
+    /// larger than modest.
     pub fn is_large_holder(&self, loan: &Loan) -> bool {
         let held = loan.charge().held_by_account();
         self.is_short_of_memory(loan) && held > self.modest_bytes() && !loan.is_quiet()
     }
 
-    /// An account holding at most this many bytes counts as small, and such a connection counts as light: 384 KiB out
-    /// of 256 MiB.
+    /// An account counts as small, and a connection counts as light, if it holds at most this many bytes (384 KiB out
+    /// of 256 MiB).
     pub fn small_bytes(&self) -> usize {
         share::small(self.ledgers.borrowed.capacity()).max(RECEIVE_BYTES)
     }
@@ -161,14 +165,14 @@ impl Cx<'_> {
         self.ledgers.borrowed.capacity() / 32
     }
 
-    /// The most memory that a request can wait for. The buffer of the largest batch fits.
+    /// The largest amount of memory that a request can wait for. It is enough for the largest batch's buffer.
     pub fn request_bytes_max(&self) -> usize {
         let batch_bytes = (self.config.memory_bytes / 8).max(self.config.frame_bytes_max);
         slot_bytes(batch_bytes + SLOT_BYTES_MIN) + SLOT_BYTES_MIN
     }
 
     fn share_of(&self, held_by_account: usize) -> Share {
-        // Replies to several connections can share a buffer, so loans may add up to more than is used.
+        // Replies to several connections can share a buffer, so loans may add up to more than the memory in use.
         let used_bytes = self.used_bytes();
         let held = held_by_account.min(used_bytes);
         let ceiling = share::ceiling(self.ledgers.borrowed.capacity(), used_bytes - held);
@@ -207,7 +211,7 @@ impl Cx<'_> {
     }
 }
 
-/// The bytes that an account holds, and those that it may hold.
+/// The bytes that an account currently holds, and the most that it may hold.
 struct Share {
     held: usize,
     ceiling: usize,
@@ -219,7 +223,7 @@ impl Share {
     }
 }
 
-/// Part of the budget that clients can fill without a reserve, in bytes.
+/// The number of bytes in the budget that clients can fill without using a reserve.
 pub const fn admitted_bytes(memory_bytes: usize) -> usize {
     memory_bytes - memory_bytes / 4
 }

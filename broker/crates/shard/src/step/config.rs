@@ -29,7 +29,7 @@ pub struct ShardConfig {
     pub cluster: ClusterId,
     /// The cluster named in the headers of this broker's segments. Differs from `cluster` after a recovery.
     pub files_cluster: ClusterId,
-    /// The metadata with which a recovered broker bootstraps its new cluster, unless it has already done so.
+    /// The metadata that a recovered broker uses to bootstrap its new cluster, unless it has already done so.
     pub recovered_metadata: Option<State>,
     pub incarnation: Incarnation,
     /// Number of data directories that this broker has ever had, at least 1.
@@ -40,25 +40,27 @@ pub struct ShardConfig {
     /// Paths and sizes of the data directories, only for reports. Empty in the simulator.
     pub volumes: Vec<Volume>,
     pub log: LogSettings,
-    /// Whether metadata segments are no larger than data segments. The simulator sets this, so that a run fills many
-    /// metadata segments. They may then be too small for a snapshot of all the metadata that a broker can hold.
+    /// Whether to limit metadata segments to the size of data segments. The simulator sets this, so that a run fills
+    /// many metadata segments. Such segments may be too small for a snapshot of all the metadata that a broker can
+    /// hold.
     pub has_small_metadata: bool,
     /// Controls batching while the disk is busy. When a lane has n write groups in flight, the next write group is
     /// written once it has accumulated n times this many bytes.
     pub gather_bytes: usize,
-    /// Maximum work spent unpacking a batch within a step. Only tests lower it, so that ordinary batches are offloaded.
+    /// Maximum work spent unpacking a batch within a step. Tests lower this limit in order to exercise offloading with
+    /// ordinary batches.
     pub batch_work_max: u64,
-    /// Free space in each data directory that batches must leave for the cleaner. The logs keep a smaller reserve in
-    /// any case.
+    /// Free space in each data directory that batches must leave for the cleaner. Regardless of this setting, the logs
+    /// keep a smaller reserve of their own.
     pub free_bytes_min: u64,
     /// Interval at which retention, compaction and the cleaner look for work.
     pub retention_every: Nanos,
     /// Memory budget in bytes, for everything that the shard holds for clients and write groups.
     pub memory_bytes: usize,
-    /// Whether the lanes' tail caches may use the idle part of the memory budget. Tests turn this off, so that they
-    /// need only a few records to cause disk reads.
+    /// Whether the lanes' tail caches may use the idle part of the memory budget. Tests turn this off, so that a few
+    /// records are enough to cause disk reads.
     pub lends_idle_memory: bool,
-    /// Largest frame after hello in bytes, control table and payload together.
+    /// Maximum size of a frame after the hello, in bytes. Covers both the control table and the payload.
     pub frame_bytes_max: usize,
     /// Maximum number of client connections to this shard.
     pub connections_max: u32,
@@ -69,8 +71,8 @@ pub struct ShardConfig {
     /// Random number drawn at each broker startup and shared by all its shards. Distinguishes the processes of one
     /// broker.
     pub life: u64,
-    /// A secret drawn from the operating system at each startup, for this shard alone. Everything that a client must
-    /// not be able to predict is derived from it: segment and login nonces, and connection names.
+    /// A secret drawn from the operating system at each startup, for this shard alone. It is the source of all values
+    /// that clients must not be able to predict: segment and login nonces, and connection names.
     pub secret: Secret,
     /// Age of the data directories, updated by [`super::event::Event::DirectoriesAged`]. 0 means unknown.
     pub age: u32,
@@ -78,13 +80,14 @@ pub struct ShardConfig {
     /// by id. The address is `None` until the host name resolves, see [`super::event::Event::AddressesResolved`]. Empty
     /// for a standalone broker.
     pub cluster_brokers: Vec<(BrokerId, Option<SocketAddr>)>,
-    /// Whether to join an existing cluster. If set, a broker without metadata of its own never bootstraps a new one.
+    /// Whether to join an existing cluster. If set, a broker without metadata of its own never bootstraps a new
+    /// cluster.
     pub join: bool,
-    /// How long a broker without metadata waits before it bootstraps a cluster. If a cluster already exists, this gives
-    /// members that are missing from the configuration time to contact this broker.
+    /// How long a broker without metadata waits before it bootstraps a cluster. If a cluster already exists, the delay
+    /// allows its members to contact this broker, even if they are missing from the configuration.
     pub founding_delay: Nanos,
-    /// Whether the operator accepts losing the records that existed only in lost files. Otherwise their lanes are not
-    /// served.
+    /// Whether the operator accepts losing the records that existed only in lost files. If not, the affected lanes are
+    /// not served.
     pub accepts_lost_files: bool,
     /// Address that other brokers and clients connect to.
     pub advertise: SocketAddr,
@@ -95,19 +98,18 @@ pub struct ShardConfig {
     pub options: BrokerOptions,
     /// Rack of this broker. The replicas of a lane are spread over racks. An empty name means no preference.
     pub rack: Box<str>,
-    /// Number of replicas per lane, which is odd. A lane gets fewer replicas if the cluster has fewer brokers.
+    /// Number of replicas per lane. The number is odd. A lane gets fewer replicas if the cluster has fewer brokers.
     pub replicas_default: u8,
     /// A broker that has been unreachable for this long loses its leaderships.
     pub detect: Nanos,
     /// How this broker balances lane leaders by load while it leads the metadata. `None` disables balancing.
     pub balance: Option<BalanceConfig>,
-    /// The replicas of a broker or disk that is absent for this long are rebuilt elsewhere. `None` disables
-    /// self-healing.
+    /// If a broker or disk is absent for this long, its replicas are rebuilt elsewhere. `None` disables self-healing.
     pub replace_after: Option<Nanos>,
     pub groups: GroupSettings,
     pub transactions: TransactionSettings,
     pub kafka: KafkaSettings,
-    /// Whether to keep histograms of stage times, and the slowest requests.
+    /// Whether to record stage time histograms and the slowest requests.
     pub records_requests: bool,
     /// Present if the broker has a cluster key. In that case every client must log in, and every request must be
     /// allowed by an ACL rule.
@@ -117,8 +119,8 @@ pub struct ShardConfig {
 /// Settings of a broker that has a cluster key.
 #[derive(Clone, Debug)]
 pub struct SecurityConfig {
-    /// The secret from which the salts of unknown users are derived. It comes from the cluster key, so it is the same
-    /// on all brokers and across restarts.
+    /// The secret that is used to derive salts for unknown users. The secret comes from the cluster key, so it is the
+    /// same on all brokers and across restarts.
     pub cluster_secret: Secret,
     pub first_admin: FirstAdmin,
     /// Whether clients may log in with SCRAM on a connection without TLS.
@@ -127,7 +129,7 @@ pub struct SecurityConfig {
     pub accepts_tokens: bool,
 }
 
-/// The user that the cluster key names. It is written into the metadata once, with the role `admin`.
+/// The user that is named in the cluster key. This user is written into the metadata once, with the role `admin`.
 #[derive(Clone, Debug)]
 pub struct FirstAdmin {
     /// The name, without `User:`.
@@ -205,17 +207,17 @@ impl ShardConfig {
         !self.cluster_brokers.is_empty()
     }
 
-    /// Whether this broker discards lost or corrupt metadata, and copies it from the other brokers. Copying requires a
-    /// quorum without this broker, and therefore a cluster of three. The configuration may list fewer brokers than the
-    /// cluster has.
+    /// Whether this broker discards lost or corrupt metadata, and fetches a new copy from the other brokers. Copying
+    /// requires a quorum without this broker, and therefore a cluster of three. The configuration may list fewer
+    /// brokers than the cluster has.
     pub fn may_copy_metadata(&self) -> bool {
         self.cluster_brokers.len() >= 3 || self.is_clustered() && self.accepts_lost_files
     }
 
-    /// The part of the budget from which caches, work tables and per-connection limits are sized.
+    /// The part of the budget that determines the size of caches, work tables and per-connection limits.
     ///
     /// It is the same for all default budgets from 256 MiB to 4 GiB. A larger tail cache makes writes slower (decision
-    /// 5), and a larger table takes a longer step to drop.
+    /// 5), and dropping a larger table makes a step longer.
     #[inline]
     pub(crate) fn working_bytes(&self) -> usize {
         limits::SHARD_MEMORY_BYTES_DEFAULT.clamp(self.memory_bytes / 16, self.memory_bytes)

@@ -132,7 +132,7 @@ pub(crate) struct Cx<'a> {
     pub work: &'a mut Work,
     pub(super) offloads: &'a mut Offloads,
     pub random: &'a mut Random,
-    /// Collects the requests of all bucket work. It has no URL, see [`Bucket::at`].
+    /// Collects the requests of all bucket work. This handle has no URL, see [`Bucket::at`].
     pub bucket: &'a Bucket,
 }
 
@@ -158,15 +158,15 @@ impl Cx<'_> {
         self.config.is_view_caught_up(self.view)
     }
 
-    /// Whether this broker's former data directories had a replica of the lane. If so, and the current directories have
-    /// no files for the lane, the replica has lost its files and does not count as new.
+    /// Whether this broker's former data directories had a replica of the lane. If they did, and the current
+    /// directories have no files for the lane, then the replica has lost its files and does not count as new.
     pub fn is_inherited(&self, lane: LaneId) -> bool {
         self.view.state().is_inherited(self.config.broker, lane) && !is_planted(Bug::EmptyDiskVotes)
     }
 }
 
 impl ShardConfig {
-    /// Whether a view has all changes that were committed before this broker started.
+    /// Whether a view includes all changes that were committed before this broker started.
     pub fn is_view_caught_up(&self, view: &View) -> bool {
         if !self.is_clustered() {
             return view.version() > 0;

@@ -31,7 +31,7 @@ counters! {
     connections_stalled,
     /// Idle connections closed because their account had used up its share of the connections.
     connections_idle_closed,
-    /// Connections closed because their password was changed or deleted.
+    /// Connections closed because their user's password was changed or deleted.
     connections_revoked,
     /// Connections closed because their token, certificate or previous password has expired.
     connections_expired,
@@ -39,10 +39,10 @@ counters! {
     logins,
     /// Logins with wrong credentials, or without any.
     logins_failed,
-    /// Logins that were asked to retry because the broker was recovering or busy, or because their address had failed
-    /// too often.
+    /// Logins that were asked to retry because the broker was recovering or busy, or because too many logins from the
+    /// same address had failed.
     logins_postponed,
-    /// Logins that had to wait because their address had failed often.
+    /// Logins that had to wait because many logins from the same address had failed.
     logins_delayed,
     /// Connections closed because the bytes received were not a valid frame.
     frames_garbled,
@@ -51,9 +51,9 @@ counters! {
     frames_malformed,
     /// Requests from Kafka clients.
     kafka_requests,
-    /// Kafka client connections that were closed instead of getting a response. The reasons are in the log.
+    /// Kafka client connections that the broker closed instead of sending a response. The reasons are in the log.
     kafka_disconnects,
-    /// Slices encoded for lists of all topics, and responses that used such a list.
+    /// Slices that were encoded for lists of all topics, and responses that used such a list.
     kafka_topic_list_slices,
     kafka_topic_lists_sent,
     frames_in,
@@ -78,7 +78,7 @@ counters! {
     batches_inspected,
     /// Batches that were too costly for a step, and went to the helper thread.
     batches_offloaded,
-    /// Times that a bulk producer's batch waited for an fsync to protect a quiet producer.
+    /// Times that a bulk producer's batch was held back until an fsync, in order to protect a quiet producer.
     bulk_waits,
     acks_out,
     errors_out,
@@ -94,7 +94,7 @@ counters! {
     quota_refusals,
     /// Batches that were refused because a disk space quota was full.
     quota_disk_refusals,
-    /// Connections refused or closed because their principal had too many.
+    /// Connections refused or closed because their principal had too many connections.
     quota_connections_refused,
     group_heartbeats,
     group_commits,
@@ -110,7 +110,7 @@ counters! {
     atomic_writes,
     /// Group coordinator partitions that were replayed after a startup or an election.
     group_loads,
-    /// Replays of group coordinator partitions that skipped records which no replica can read.
+    /// Times that a group coordinator partition's replay skipped records because no replica could read them.
     group_losses,
     group_snapshots,
     /// Records that queues sent to workers, and how many of those were redeliveries.
@@ -126,7 +126,7 @@ counters! {
     queue_snapshots,
     fetches,
     fetch_waits,
-    /// Requests that watch partitions. Each fetch that continues a Kafka fetch session makes one.
+    /// Requests that watch partitions. Each fetch that continues a Kafka fetch session issues one such request.
     watches,
     /// Partitions that watch requests have reported as changed.
     watch_changes,
@@ -153,7 +153,7 @@ counters! {
     peer_dials,
     peer_links_made,
     peer_links_lost,
-    /// Handshakes that this shard rejected, whichever broker dialed.
+    /// Handshakes that this shard rejected, regardless of which broker dialed.
     peer_hellos_refused,
     peer_frames_in,
     peer_frames_out,
@@ -174,7 +174,8 @@ counters! {
     /// Replica logs that resumed after startup, and logs that truncated uncommitted entries.
     lane_resumes,
     lane_truncations,
-    /// Replica logs rebuilt from a snapshot, because the leader had already deleted the entries that they needed.
+    /// Replica logs rebuilt from a snapshot, because the leader had already deleted the entries that the replica
+    /// needed.
     lane_rebuilds,
     /// Times that a running replica started to repair a damaged log.
     repairs,
@@ -183,7 +184,7 @@ counters! {
     copy_bytes_in,
     /// Entries from a leader that failed validation.
     copies_refused,
-    /// Replicas that do not participate in replication because their vote file cannot be read.
+    /// Replicas that are excluded from replication because their vote file cannot be read.
     votes_lost,
     metadata_commands,
     /// Leadership transfers started to balance the load.
@@ -193,7 +194,7 @@ counters! {
     /// Restore point attempts that the controller started, and restore points that resulted from them.
     restore_point_attempts,
     restore_points,
-    /// Age of the data directories as the metadata knows it. Only on shard 0 in a cluster.
+    /// The age of the data directories, as recorded in the metadata. Set only on shard 0 in a cluster.
     age_registered,
     views_applied,
 }

@@ -16,7 +16,7 @@ const FULL: Refusal = Refusal::new(
 );
 
 impl Cx<'_> {
-    /// The refusal for new records, if a quota that applies to the partition's topic is full.
+    /// Returns the refusal for new records if the partition's topic is subject to a quota that is full.
     #[inline]
     pub fn disk_quota_refusal(&self, partition: PartitionId) -> Option<Refusal> {
         self.refusal_if_still_full(self.disk_quotas.full_quota_of(partition)?)

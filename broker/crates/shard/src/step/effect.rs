@@ -1,8 +1,8 @@
 //! Effects: a shard's requests to its driver.
 //!
 //! The effects of one step are unordered, with one exception: a connection's `Send`s are sent in the order given, and
-//! `Close { after_sends: true }` follows them. An effect owns a reference to each memory slot that it names, which the
-//! driver releases on completion. Only the target of `Receive` remains owned by the shard.
+//! `Close { after_sends: true }` follows them. An effect owns a reference to each memory slot that it names, and the
+//! driver releases that reference on completion. Only the target of `Receive` remains owned by the shard.
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -58,7 +58,7 @@ pub enum Effect {
         shard: ShardId,
     },
     /// Check a password or a token on another thread, and report `Verified` exactly once. A connection has at most one
-    /// such check in flight. `peer` lets the driver share the verification time among client addresses.
+    /// such check in flight. `peer` lets the driver divide its verification time among client addresses.
     Verify {
         conn: Conn,
         peer: RemoteAddr,

@@ -28,15 +28,15 @@ pub enum Event {
     Dialed { dial: DialId, conn: Option<Conn> },
     /// The remote host refused the connection: no process listens at the address.
     DialRefused { dial: DialId },
-    /// Bytes from a connection. They are in the shared receive buffer, which the shard may read only during this step,
-    /// or in the target of the connection's last `Effect::Receive`.
+    /// Bytes from a connection. They are either in the target of the connection's last `Effect::Receive`, or in the
+    /// shared receive buffer. The shard may read the shared buffer only during this step.
     Received { conn: Conn, piece: Piece },
     /// The connection's oldest `Effect::Send` was handed to the kernel in full.
     Sent { conn: Conn },
     /// Within the last few seconds, the kernel has accepted part of a send, or part of a TLS record has arrived.
     Progressed { conn: Conn },
-    /// The remote side has closed a connection that the shard has paused. Its last bytes can still be read, and `Closed`
-    /// follows them. May be repeated.
+    /// The remote side has closed a connection that the shard has paused. The connection's last bytes can still be
+    /// read, and `Closed` follows them. This event may be delivered more than once.
     PeerClosed { conn: Conn },
     /// Last event of a connection: the remote side closed it, or `Effect::Close` was carried out. Incomplete sends
     /// never complete; the driver has released their memory.
@@ -67,8 +67,8 @@ pub enum Event {
     DiskQuotasMeasured { quotas: Arc<DiskQuotas> },
     /// The health evaluation has found that these followers are far behind. Only shard 0 gets this event.
     SyncMeasured { out_of_sync: Arc<OutOfSync> },
-    /// Measurements of each data directory, indexed by its number and taken every few seconds. Used in reports to the
-    /// operator and to the controller.
+    /// Measurements of the data directories, indexed by directory number. They are taken every few seconds. Used in
+    /// reports to the operator and to the controller.
     SpaceMeasured { directories: Vec<DirectoryMeasure> },
     /// The shard's CPU usage, sampled ten times per second. Used only in reports to the operator.
     CoreSampled(CoreSample),
@@ -90,7 +90,7 @@ pub struct Accepted {
     pub peer: RemoteAddr,
     pub transport: Transport,
     pub listener: ListenerName,
-    /// Time that the TLS handshake took. It counts toward the login deadline.
+    /// Time that the TLS handshake took. This time counts toward the login deadline.
     pub handshake: Nanos,
 }
 
@@ -109,7 +109,7 @@ pub struct DirectoryMeasure {
     pub file_bytes: u64,
 }
 
-/// Scheduling of the shard's thread since the previous sample.
+/// How the shard's thread was scheduled since the previous sample.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CoreSample {
     pub elapsed: Nanos,

@@ -1,4 +1,4 @@
-//! [`Ledgers`]: the resources of a shard that accounts share.
+//! [`Ledgers`]: the shard resources that are shared among accounts.
 
 use corelog_base::account::Ledger;
 

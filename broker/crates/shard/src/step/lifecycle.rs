@@ -21,7 +21,8 @@ pub(crate) struct Lifecycle {
 enum Shutdown {
     #[default]
     No,
-    /// Controlled shutdown: other brokers take over the leaderships, for at most this long.
+    /// Controlled shutdown: other brokers are taking over the leaderships. This phase ends at the given time at the
+    /// latest.
     Transferring {
         until: Monotonic,
     },
@@ -137,7 +138,7 @@ impl Lifecycle {
         }
     }
 
-    /// The next time at which the shutdown advances without any other event.
+    /// The next time at which the shutdown advances even if no other event occurs.
     #[inline]
     pub fn next_deadline(&self, now: Monotonic) -> Option<Monotonic> {
         match &self.shutdown {
@@ -156,7 +157,7 @@ impl Lifecycle {
     }
 }
 
-/// Whether this broker leads any lane with followers, according to the view.
+/// Whether the view shows this broker as the leader of any lane that has followers.
 pub(crate) fn leads_lanes(cx: &Cx<'_>) -> bool {
     let me = Some(cx.config.broker);
     let lanes = cx.view.state().lanes();

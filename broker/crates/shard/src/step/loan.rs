@@ -33,14 +33,14 @@ pub struct Loan {
 pub enum Priority {
     Ordinary,
     Heartbeat,
-    /// A batch whose receive buffer was already granted memory. Copying the batch needs extra memory only briefly,
+    /// A batch whose receive buffer has already been granted memory. Copying the batch needs extra memory only briefly,
     /// because the copy replaces that buffer.
     GrantedBatch,
     Admin,
 }
 
 impl Loan {
-    /// An empty loan without a connection on this shard.
+    /// Creates an empty loan that belongs to no connection on this shard.
     pub fn of_account(ledger: &Ledger, account: &Account, purpose: Use) -> Self {
         let charge = ledger.charge(account, purpose);
         Self { charge, connection_bytes: None, priority: Priority::Ordinary }
@@ -113,8 +113,8 @@ impl Drop for Loan {
     }
 }
 
-/// Divides a table's capacity among accounts. A table that steps have to scan needs a limit on its length, in addition
-/// to the memory budget.
+/// Divides a table's capacity among accounts. If steps have to scan a table, its length must be limited too, in
+/// addition to its memory.
 #[derive(Debug)]
 pub struct Permits<const COUNT: usize>(Ledger);
 
@@ -125,12 +125,12 @@ impl<const COUNT: usize> Default for Permits<COUNT> {
 }
 
 impl<const COUNT: usize> Permits<COUNT> {
-    /// Reserves a table entry for the holder of this loan, until the result is dropped.
+    /// Reserves a table entry for the holder of this loan. The reservation lasts until the returned value is dropped.
     pub fn take(&self, holder: &Loan) -> Result<Charge, Refusal> {
         let mut permit = self.0.charge(holder.account(), Use::Requests);
 
-        // A quiet connection may have the same account as a misbehaving one. It may therefore exceed the account's
-        // share, as long as the table is less than three quarters full.
+        // A quiet connection may have the same account as a misbehaving one. The quiet connection may therefore exceed
+        // the account's share, as long as the table is less than three quarters full.
         let is_spared = holder.is_quiet() && self.0.held() < COUNT - COUNT / 4;
         if permit.room() == 0 && !is_spared {
             return Err(NO_PLACE);

@@ -40,8 +40,8 @@ pub(crate) fn log_config(
     let mut config =
         LogConfig::new(&shard.log, id, directory, shard.files_cluster, shard.incarnation, owner);
     let is_metadata = id == LaneId::METADATA;
-    // In a cluster, the metadata is restored from the other brokers. A standalone broker never continues with a missing
-    // range in its metadata, because new topics would get the ids of lost topics, and with them their records.
+    // In a cluster, the metadata is restored from the other brokers. A standalone broker never continues if its
+    // metadata has a missing range, because new topics would reuse the ids of lost topics and inherit their records.
     config.accepts_lost_files =
         if is_metadata { shard.may_copy_metadata() } else { shard.accepts_lost_files };
     let metadata_bytes = metadata_segment_bytes(shard);
@@ -50,7 +50,7 @@ pub(crate) fn log_config(
     }
     config.body_bytes_max = match is_metadata {
         // Metadata segments keep their regular size, because the metadata's disk reserve is counted in such segments.
-        // An entry must therefore fit into one.
+        // An entry must therefore fit into one segment.
         true => METADATA_BODY_BYTES_MAX.min(metadata_bytes as usize - 8 * BLOCK_BYTES),
         false => shard.frame_bytes_max.min(BODY_BYTES_HARD),
     } as u32;
@@ -68,7 +68,7 @@ pub(crate) fn log_config(
     config.keeps_cache_surplus = shard.lends_idle_memory && !is_metadata;
     // Use an eighth of the memory for disk reads, so that lagging consumers do not crowd out producers.
     config.read_bytes_max = shard.memory_bytes / 8 / lanes as usize;
-    // Write groups must leave memory for everything else if the budget is small.
+    // If the budget is small, write groups must still leave memory for everything else.
     let share = shard.memory_bytes / 4 / lanes as usize;
     // A write group is never larger than its segment.
     let write_group_bytes = WRITE_GROUP_BYTES_TARGET.min(config.segment_bytes as usize);
@@ -82,13 +82,13 @@ pub(crate) fn log_config(
     }
     config.disk_bytes =
         shard.volumes.get(usize::from(directory.0)).and_then(|volume| volume.total_bytes);
-    // A checkpoint of the producer table must fit into an eighth of a segment, and the table itself into a fifth of the
-    // memory. While this replica is the leader, its limit on the table size applies to all replicas.
+    // A checkpoint of the producer table must fit into an eighth of a segment, and the table itself must fit into a
+    // fifth of the memory. While this replica is the leader, its limit on the table size applies to all replicas.
     let producers = (config.segment_bytes as usize / 8 / PRODUCER_IMAGE_BYTES)
         .min(shard.memory_bytes / 5 / led_lanes / PRODUCER_BYTES);
     config.producers_max = config.producers_max.min(producers).max(16);
-    // Transactions get a sixteenth of a segment when checkpointed, and a sixteenth of the memory. An item takes up to
-    // 128 bytes.
+    // The transaction table may use a sixteenth of the memory, and its checkpoint may use a sixteenth of a segment. An
+    // item takes up to 128 bytes.
     let items =
         (config.segment_bytes as usize / 16 / 40).min(shard.memory_bytes / 16 / led_lanes / 128);
     config.transaction_items_max = shard.transactions.lane_items_max.min(items.max(256));
@@ -102,7 +102,7 @@ pub(crate) fn log_config(
     config
 }
 
-/// Bytes of a data directory that new records must leave free.
+/// The number of bytes that new records must leave free in a data directory.
 pub(crate) fn reserve_bytes(shard: &ShardConfig) -> u64 {
     let for_segments = (8 * shard.log.segment_bytes).min(2 * (RESERVE_BYTES_MAX as u64 / 3));
     (metadata_reserve_bytes(shard) + for_segments).max(shard.free_bytes_min)

@@ -1,4 +1,4 @@
-//! Messages between the shards of one broker. They own their data, since they cross cores.
+//! Messages between the shards of one broker. Messages own their data, because they cross cores.
 //!
 //! Messages between two shards arrive in order.
 
@@ -28,7 +28,7 @@ pub enum ShardMessage {
     Request {
         token: Token,
         request: Allowed,
-        /// The entity whose quota limits disk and bucket reads, if the request may cause any.
+        /// The entity whose quota limits this request's disk and bucket reads, if the request may cause such reads.
         read_payer: Option<QuotaEntity>,
     },
     Reply {
@@ -44,7 +44,7 @@ pub enum ShardMessage {
         conn: Conn,
     },
     /// One of the sender's connections has closed. That connection's forwarded reads, group requests and queue requests
-    /// must be answered now, and the grace period of its members starts.
+    /// must be answered now, and the grace period starts for the members on that connection.
     ConnectionClosed {
         conn: Conn,
     },
@@ -60,7 +60,7 @@ pub enum ShardMessage {
     Cut(CutAddress, CutMessage),
     /// To shard 0: a bucket request has failed.
     BucketFailed,
-    /// From shard 0: the comparison with the other brokers has a new result.
+    /// From shard 0: comparing this broker with the others has produced a new result.
     Fitness(Fitness),
     /// To shard 0: a metadata change that needs no reply.
     Propose(Change),
@@ -70,19 +70,19 @@ pub enum ShardMessage {
     ViewApplied {
         version: u64,
     },
-    /// To shard 0: a replica's report for the leader of the metadata group.
+    /// To shard 0: a replica's report, addressed to the leader of the metadata group.
     LaneReport(LaneReport),
     /// To all other shards: the sender's quota usage since its last report.
     QuotaUses(Arc<[QuotaUse]>),
     /// From shard 0: this broker stops now. All shards stop together, so that forwarded requests are still answered.
     Stop,
-    /// A write or fsync in this data directory failed, so every lane in it fails.
+    /// A write or fsync in this data directory failed, so every lane in the directory fails.
     DirectoryFailed {
         directory: DirectoryId,
     },
 }
 
-/// A message between the shard that has a connection and a shard whose partitions the connection watches.
+/// A watch message between two shards: one owns the connection, and the other owns the watched partitions.
 #[derive(Debug)]
 pub enum WatchMessage {
     /// Adds watches. The sender has checked the permissions, and the receiver answers with `ReplyTaken`.
@@ -94,7 +94,7 @@ pub enum WatchMessage {
     RemoveAll {
         conn: Conn,
     },
-    /// These watches of the receiver's connections have ended, since their partitions have changed.
+    /// The listed watches have ended because their partitions have changed. They belong to the receiver's connections.
     Changed(Vec<(Conn, PartitionId)>),
     /// An `Add` was refused.
     NoRoom {

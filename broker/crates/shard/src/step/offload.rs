@@ -1,7 +1,7 @@
 //! [`Offloads`]: unpacks costly batches on the shard's helper thread, one at a time. Accounts are scheduled fairly, based on their work on that thread.
 //!
-//! A handler first tries to process a batch within its step, using [`Cx::batch_effort`]. It offloads a copy only if
-//! that budget is exhausted.
+//! A handler first tries to process a batch within its step, using [`Cx::batch_effort`]. The handler offloads a copy of
+//! the batch only if that budget is exhausted.
 
 use corelog_api::Caller;
 use corelog_base::account::{Account, Charge, FairQueue, Use};
@@ -54,13 +54,14 @@ impl Cx<'_> {
         }
 
         // Memory is short, so refuse if the queue has any large input, or any input from this tenant. Other tenants'
-        // small inputs are ignored, because they may take hours to process and must not lock this tenant out.
+        // small inputs are ignored, because processing them all may take hours, and this tenant must not be locked out
+        // for that long.
         let tenant = account.tenant();
         let is_own = |input: &Charge| input.amount() > 0 && input.account().tenant() == tenant;
         input_bytes == 0 || !inputs.any(|input| is_large(input) || is_own(input))
     }
 
-    /// Queues a task. Its input counts against the budget until it finishes.
+    /// Queues a task. The task's input counts against the budget until the task finishes.
     pub fn offload(&mut self, account: &Account, owner: TaskOwner, input_bytes: usize, task: Task) {
         let mut input = self.ledgers.borrowed.charge(account, Use::Requests);
         input.set(input_bytes);

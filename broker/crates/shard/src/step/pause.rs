@@ -1,7 +1,7 @@
 //! [`Pause`]: a period in which no time slice starts, because a quiet producer's small write group is in flight.
 //!
 //! Such a write group needs the shard three more times: for its write, its fsync and its acknowledgment. Without a
-//! pause, it would wait for a slice each time.
+//! pause, the write group would have to wait for a slice to end each time.
 
 use std::rc::Rc;
 
@@ -13,7 +13,8 @@ use crate::LaneIndex;
 
 /// Maximum length of a pause. If a write group takes longer than this, waiting for a slice adds little to its latency.
 const PAUSE_MAX: Nanos = Nanos::from_millis(1);
-/// The interval after a pause is this many times as long as the pause, so pauses take at most a third of the time.
+/// The interval until the next pause is this many times as long as the previous pause, so pauses use at most a third of
+/// the time.
 const COOLDOWN_FACTOR: u64 = 2;
 
 /// The entries that a pause waits for.
@@ -34,8 +35,8 @@ pub(crate) struct Pause {
 }
 
 impl Pause {
-    /// Starts a pause unless the previous pause ended too recently. A running pause switches to waiting for the newer
-    /// write group, but keeps its deadline.
+    /// Starts a pause unless the previous pause ended too recently. If a pause is already running, it keeps its
+    /// deadline but now waits for the newer write group.
     pub fn begin(&mut self, now: Monotonic, commit: QuietWriteGroup) {
         if now < self.cooldown_until {
             return;
@@ -59,7 +60,7 @@ impl Pause {
 
     pub fn end(&mut self, now: Monotonic) {
         // Use the pause's actual length, so that an overrun also lengthens the interval until the next pause. Cap the
-        // length, because without a backlog no timer is set, and the pause may be ended long after its deadline.
+        // length, because the pause may end long after its deadline: no timer is set unless there is a backlog.
         let length = now.since(self.began_at).min(2 * PAUSE_MAX.0);
         self.cooldown_until = now + Nanos(COOLDOWN_FACTOR * length);
         self.awaited = None;

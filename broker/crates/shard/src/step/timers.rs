@@ -1,8 +1,9 @@
 //! Deadlines of a shard, reported to the driver as one wake-up time.
 //!
-//! Precise deadlines, such as those of long polls, are sorted by time. Imprecise ones (a missing hello, an incomplete
-//! frame, a client that does not read) are counted in ticks of 1 s, and only for the affected connections. As a result,
-//! an idle connection costs nothing, and a process that was paused does not time out its clients.
+//! Precise deadlines, such as those of long polls, are sorted by time. Imprecise deadlines (for a missing hello, an
+//! incomplete frame, or a client that does not read) are counted in ticks of 1 s, and only for the affected
+//! connections. As a result, an idle connection costs nothing, and a process that was paused does not time out its
+//! clients.
 
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{GROUP_TICK_MS, REPLICA_TICK_MS, TICK_MS};
@@ -10,7 +11,7 @@ use corelog_base::limits::{GROUP_TICK_MS, REPLICA_TICK_MS, TICK_MS};
 use super::effect::Effect;
 use crate::Cx;
 
-/// Periodic work. A tick is scheduled only while its owner wants one.
+/// Periodic work. A tick is scheduled only while its owner needs one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Tick {
     /// Advances the timeouts of connections, and of batches that wait for space.
@@ -42,7 +43,7 @@ impl Default for Timers {
 }
 
 impl Timers {
-    /// Schedules a tick one interval from now, unless the tick is already scheduled or is not wanted.
+    /// Schedules a tick one interval from now, if the tick is wanted and not yet scheduled.
     #[inline]
     pub fn schedule(&mut self, tick: Tick, now: Monotonic, is_wanted: impl FnOnce() -> bool) {
         if self.ticks[tick as usize] == Monotonic::NEVER && is_wanted() {
@@ -65,8 +66,8 @@ impl Timers {
         is_due
     }
 
-    /// Reports the next wake-up time to the driver: the earliest of `deadline` and the ticks. Does nothing unless that
-    /// time is earlier than the one last reported.
+    /// Reports the next wake-up time to the driver: the earliest of `deadline` and the ticks. The time is reported only
+    /// if it is earlier than the last reported time.
     #[inline]
     pub fn request_wake(&mut self, cx: &mut Cx<'_>, deadline: Monotonic) {
         let at = self.ticks.into_iter().fold(deadline, Monotonic::min);

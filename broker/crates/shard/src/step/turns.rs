@@ -2,7 +2,7 @@
 //!
 //! A few items from quiet accounts run in the same step that made them runnable. All others form the backlog, which
 //! runs only in time slices. A per-step limit would not bound anything, because every reply causes another step before
-//! any socket is read.
+//! the driver reads any socket.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -15,12 +15,12 @@ use crate::Cx;
 
 #[derive(Debug)]
 pub(crate) struct Turns<T> {
-    /// Items whose account was not looked up yet.
+    /// Items whose account has not been looked up yet.
     arrived: VecDeque<T>,
     backlog: FairQueue<(Rc<Payer>, T)>,
 }
 
-/// The turn of one item. All work until [`Turns::end`] is charged to its account.
+/// The turn of one item. All work until [`Turns::end`] is charged to the item's account.
 #[must_use]
 pub(crate) struct Turn {
     payer: Rc<Payer>,
@@ -32,7 +32,7 @@ pub(crate) struct Turn {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Demand {
     None,
-    /// A backlog needs a slice, and so waits for the end of a pause.
+    /// A backlog needs a slice, so it must wait until any pause has ended.
     Slice,
     /// The work needs no slice. It runs in this step or the next turn, even during a pause, and must make progress
     /// there.

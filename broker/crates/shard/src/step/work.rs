@@ -4,12 +4,13 @@
 //! nanosecond.
 //!
 //! A pass lasts from one `Event::Turn` to the next, and in each pass the driver reads ready sockets for a limited time.
-//! A time slice limits the work that a turn does for all backlogs, and also the work of one account's new requests in a
-//! pass. The last item may overrun the slice. Prompt work runs outside of any slice, in the same step that made it
-//! runnable.
+//! A time slice limits two things: the total work that a turn does for the backlogs, and the work that one account's
+//! new requests may cause in a pass. The last item may overrun the slice. Prompt work runs outside of any slice, in the
+//! same step that made it runnable.
 //!
-//! An account is busy if it has recently used more than an eighth of the core, and quiet if it is not busy and has no
-//! backlog. Each account's counters are in a `Payer`, which a connection holds on to in order to avoid a lookup.
+//! An account is busy if it has recently used more than an eighth of the core. An account is quiet if it is not busy
+//! and has no backlog. Each account's counters are in a `Payer`. A connection keeps a reference to its `Payer` to avoid
+//! a lookup.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -23,18 +24,18 @@ use corelog_base::planted::{Bug, is_planted};
 
 use super::pause::{Pause, QuietWriteGroup};
 
-/// Amount of prompt work after which a step defers the rest to a slice. It is enough for the fetches of a few
-/// consumers.
+/// Once a step has done this much prompt work, it defers the rest to a slice. The amount is enough for the fetches of a
+/// few consumers.
 const PROMPT_WORK: u64 = SLICE_WORK / 4;
-/// A piece of work counts as recent for this many times as long as it took. An account is busy while its recent work
-/// exceeds one slice.
+/// Work that took time t counts as recent for t times this factor. An account is busy while its recent work exceeds one
+/// slice.
 const LOAD_FACTOR: u64 = 8;
 const LOAD_BURST: Nanos = Nanos(LOAD_FACTOR * SLICE_WORK);
-/// An account is no longer busy after being idle for this long, however much work it has done.
+/// An account stops being busy once it has been idle for this long, regardless of how much work it did before.
 const LOAD_MEMORY: Nanos = Nanos::from_millis(50);
 /// Once all accounts together have done this much work in a pass, new requests wait for their turn.
 const PASS_WORK: u64 = 8 * SLICE_WORK;
-/// Slices stay short for this long after two successive requests have come from different accounts.
+/// When two successive requests come from different accounts, slices stay short for this long.
 const RIVAL_FOR: Nanos = Nanos::from_secs(1);
 /// Each time this many new payers have been created, all payers without a connection are removed. Until then, such
 /// payers are kept for the operator's reports.
@@ -48,19 +49,19 @@ pub(crate) mod cost {
     pub const FRAME: u64 = 400;
     /// Cost of a request other than a produce, or of one poll of an exchange.
     pub const REQUEST: u64 = 3_000;
-    /// Cost of one partition in one pass of a fetch.
+    /// Cost of visiting one partition during a fetch pass.
     pub const PARTITION: u64 = 250;
-    /// Cost of one log call made by a search. The call scans the lane's segment list, which may have thousands of
-    /// entries.
+    /// Cost of one call that a search makes to the log. The call scans the lane's segment list, which may have
+    /// thousands of entries.
     pub const LOOKUP: u64 = 8_000;
     /// Cost of a producer's first batch in a partition. Covers creating the producer entry with its owner, inserting
-    /// the entry into the table, and an eviction.
+    /// the entry into the table, and evicting another entry.
     pub const NEW_PRODUCER: u64 = 5_000;
     /// Cost of one offset that a group commits, including encoding its journal record.
     pub const COMMITTED_OFFSET: u64 = 800;
     /// Cost of running a partition's queues once, excluding the cost of the records.
     pub const QUEUE_RUN: u64 = 16_000;
-    /// Cost of a report for the operator, which visits all connections or lanes.
+    /// Cost of producing a report for the operator. A report visits all connections or all lanes.
     pub const REPORT: u64 = 100_000;
     /// Cost of accepting a connection and later closing it.
     pub const CONNECTION: u64 = 40_000;
@@ -87,7 +88,7 @@ pub(crate) mod cost {
     }
 }
 
-/// The work that one account has caused on a shard, for the operator.
+/// The work that one account has caused on a shard, as reported to the operator.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AccountWork {
     pub account: Account,
@@ -108,7 +109,7 @@ pub struct Work {
     latest: Option<Rc<Payer>>,
     /// Until this time, the shard assumes that several accounts are competing for it.
     contested_until: Monotonic,
-    /// The latest `load_until` of all payers.
+    /// The maximum `load_until` across all payers.
     load_until: Monotonic,
     /// The value of `total` at which this step's slice ends. 0 if the step has no slice.
     slice_end: u64,
@@ -166,7 +167,7 @@ impl Work {
         accounts
     }
 
-    /// Adds work to the current step. The code that granted the turn charges it to an account afterwards.
+    /// Adds work to the current step. The code that granted the turn charges the work to an account afterwards.
     #[inline]
     pub(crate) fn add(&mut self, work: u64) {
         self.total += work;
@@ -198,8 +199,8 @@ impl Work {
     /// Whether a new item from this account may run immediately, without waiting for a slice.
     #[inline]
     pub(crate) fn is_prompt(&self, now: Monotonic, payer: &Payer) -> bool {
-        // If no other account is competing, even a busy account may run promptly, because it delays only itself. The
-        // account must have no backlog though, or the new item would overtake older ones.
+        // If no other account is competing, even a busy account may run promptly, because it delays only itself.
+        // However, the account must have no backlog, or the new item would overtake older items.
         let is_contested = now < self.contested_until;
         let may_pass = if is_contested { payer.is_quiet(now) } else { !payer.has_backlog() };
         let spent = payer.by_pass.get().at(self.pass).current;
@@ -227,11 +228,12 @@ impl Work {
         self.load_until > now + LOAD_BURST
     }
 
-    /// Pauses the slices for a write group, if its producer is quiet and another account is busy.
+    /// Pauses the slices on behalf of a write group, if the write group's producer is quiet and another account is
+    /// busy.
     pub(crate) fn pause_for(&mut self, now: Monotonic, commit: QuietWriteGroup) {
         if self.has_busy_account(now) && self.gains_from_pause(now, &commit) {
-            // A follower does not see the producers' requests, so this is the only place where it learns that another
-            // account competes with the busy one.
+            // A follower does not see the producers' requests, so this is the only place where the follower learns that
+            // another account competes with the busy one.
             self.contested_until = now + RIVAL_FOR;
             self.pause.begin(now, commit);
         }
@@ -315,8 +317,8 @@ impl Work {
         left_in_pass.min(self.slice(now).saturating_sub(spent))
     }
 
-    /// Whether an account may continue beyond its slice. It may do so until it alone has caused a whole pass's worth of
-    /// work.
+    /// Whether an account may continue beyond its slice. The account may continue until its own work amounts to a whole
+    /// pass.
     pub(crate) fn may_overdraw(&self, payer: &Payer) -> bool {
         payer.by_pass.get().at(self.pass).current < PASS_WORK
     }
@@ -385,9 +387,9 @@ impl Recent {
 
 impl Inflow {
     const NANOS_PER_BYTE: u64 = 250;
-    /// A burst of 256 KB does not count as bulk yet.
+    /// A sender may send a burst of 256 KB without counting as a bulk sender.
     const BURST: Nanos = Nanos::from_millis(64);
-    /// A sender is quiet again after a pause of this length, however much it has sent.
+    /// A sender counts as quiet again after a pause of this length, regardless of how much it sent before.
     const MEMORY: Nanos = Nanos::from_secs(1);
 
     #[inline]

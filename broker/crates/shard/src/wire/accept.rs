@@ -1,4 +1,4 @@
-//! Creates a session for a new connection, or closes it immediately if the shard has too many.
+//! Creates a session for a new connection, or closes the connection immediately if the shard has too many.
 
 use corelog_api::{Grants, Subject};
 use corelog_base::io::connection::{KeyHolder, Transport};
@@ -25,12 +25,12 @@ impl Acceptor<'_> {
     pub fn on_opened(&mut self, cx: &mut Cx<'_>, accepted: Accepted, is_stopping: bool) {
         let Accepted { conn, peer, transport, listener, handshake } = accepted;
 
-        // Clients must not use up the connections that other brokers need. The sender is unknown until its hello, so
-        // any connection from a broker's host may use a few extra slots.
+        // Clients must not use up the connections that other brokers need. The sender is unknown until its hello
+        // arrives, so any connection from a broker's host may use a few extra slots.
         let reserved =
             if self.links.is_host_of_broker(cx, peer) { PEER_CONNECTIONS_RESERVED } else { 0 };
-        // A few connections above the limit are kept until their hello, so that the reply can tell the client why its
-        // connection is refused.
+        // A few connections above the limit stay open until their hello arrives, so that the reply can tell the client
+        // why it is refused.
         let spare = spare_connections(cx);
         let mut session = Session::new(cx, conn, peer, transport);
         session.listener = listener;
@@ -51,7 +51,7 @@ impl Acceptor<'_> {
         self.open(cx, session, 0, is_stopping || cx.view.is_self_removed());
     }
 
-    /// `reserved` is the number of connections above the limits that this kind of session may use.
+    /// `reserved` is the number of extra connections, beyond the limits, that this kind of session may use.
     fn open(&mut self, cx: &mut Cx<'_>, mut session: Session, reserved: u32, is_stopping: bool) {
         let (conn, peer) = (session.conn, session.peer);
         let is_full = is_at_connection_limit(cx, self.sessions, peer, reserved);

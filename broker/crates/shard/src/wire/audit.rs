@@ -17,8 +17,8 @@ impl Session {
         actor(self.peer, &self.transport, self.kafka.is_some(), &self.login)
     }
 
-    /// Reports a login. For a login with the cluster key, the client name distinguishes a command-line tool from the
-    /// brokers' own clients.
+    /// Reports a login. If the client logged in with the cluster key, its client name distinguishes a command-line tool
+    /// from the brokers' own clients.
     pub(super) fn audit_login(&self, cx: &mut Cx<'_>) {
         let mut event = AuditEvent::new(self.actor(), "login", AuditResult::Allowed, "");
         if self.grants.subject() == Some(&Subject::Superuser) {

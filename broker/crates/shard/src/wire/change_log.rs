@@ -1,8 +1,8 @@
 //! Writes one log line for each administrative change: what was requested, by which client, and with what outcome. If
 //! the cluster has a key, the change also goes to the audit log.
 //!
-//! The shard with the client's connection writes the line when it replies, so the origin is known no matter which shard
-//! or broker executed the change.
+//! The shard that owns the client's connection writes the line when it sends the reply, so the origin is known no
+//! matter which shard or broker executed the change.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -29,9 +29,9 @@ struct OpenChange {
     origin: RemoteAddr,
     /// The client, as the audit log names it. `None` if the cluster has no key.
     actor: Option<Actor>,
-    /// Each part gets a log line. A change to users and ACL rules has one part per edit.
+    /// One log line is written for each part. A change to users and ACL rules has one part per edit.
     parts: Vec<ChangeDescription>,
-    /// Whether another open change had the same correlation id, so that a result may belong to either.
+    /// Whether another open change had the same correlation id, in which case a result may belong to either change.
     is_ambiguous: bool,
 }
 
@@ -64,7 +64,7 @@ impl ChangeLog {
         changes.push_back(OpenChange { origin: session.peer, actor, parts, is_ambiguous });
     }
 
-    /// Writes the log line for a change. Ignores the result of any other request.
+    /// Writes the log line for a change. If the result belongs to any other kind of request, does nothing.
     #[inline(never)]
     pub fn on_result(&mut self, cx: &mut Cx<'_>, caller: Caller, result: &Result<Reply, Refusal>) {
         let Some(changes) = self.open.get_mut(&caller) else { return };
@@ -81,8 +81,8 @@ impl ChangeLog {
         }
     }
 
-    /// Writes the log lines for the open changes of a closed connection. The changes still proceed, but their results
-    /// may never reach this shard.
+    /// Writes the log lines for the changes that were still open when a connection closed. The changes still proceed,
+    /// but their results may never reach this shard.
     pub fn on_closed(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         let closed = self.open.extract_if(Callers::OfConnection(conn).range(), |_, _| true);
         for change in closed.flat_map(|(_, changes)| changes) {

@@ -1,7 +1,8 @@
 //! Shares a shard's connection slots among accounts.
 //!
-//! A connection takes a slot once its account is known: at its hello, its login, or its first request. An account that
-//! has used up its share gets no more slots, and its long-idle connections are closed.
+//! A connection takes a slot once its account is known: at its hello, its login, or its first request. If an account
+//! has used up its share, it gets no more slots, and the shard closes those of its connections that have been idle for
+//! a long time.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -17,7 +18,8 @@ use super::session::{Session, Wait};
 use super::strangers::Strangers;
 use crate::Cx;
 
-/// A connection limit below this is not divided among accounts, because its reserve would be too small to help.
+/// If the connection limit is below this number, the slots are not divided among accounts, because the reserve would be
+/// too small to help.
 const SHARED_SLOTS_MIN: usize = 64;
 
 /// Minimum idle time before a connection may be closed. Equals Kafka's default for `connections.max.idle.ms`, so Kafka
@@ -38,7 +40,8 @@ pub(super) struct ConnectionSlots {
     warning: OncePerMinute,
 }
 
-/// Number of connections that may be open without a first request. Together, they get the share of one account.
+/// Maximum number of open connections that have not sent a request yet. Together, they get the same share as one
+/// account.
 fn silent_connections_max(cx: &Cx<'_>) -> usize {
     let slots = &cx.ledgers.connections;
     share::ceiling(slots.capacity(), slots.held()).max(SHARED_SLOTS_MIN)
@@ -49,7 +52,8 @@ pub(super) fn spare_connections(cx: &Cx<'_>) -> u32 {
     (cx.config.connections_max / 16).clamp(2, 64)
 }
 
-/// Whether the client limits are reached, for the shard or for this address. `reserved` raises both.
+/// Whether the connection limit has been reached, either for the shard or for this address. `reserved` raises both
+/// limits.
 pub(super) fn is_at_connection_limit(
     cx: &Cx<'_>,
     sessions: &Sessions,
@@ -63,7 +67,8 @@ pub(super) fn is_at_connection_limit(
 }
 
 impl ConnectionSlots {
-    /// Counts a new session as unauthenticated until it logs in. Closes another such session if there are too many.
+    /// Counts a new session as unauthenticated until it logs in. If there are too many unauthenticated sessions, closes
+    /// one of the others.
     pub(super) fn await_login(
         &mut self,
         cx: &mut Cx<'_>,
@@ -71,15 +76,15 @@ impl ConnectionSlots {
         conn: Conn,
         address: IpAddr,
     ) {
-        // Unauthenticated clients get only the file descriptors that users leave free.
+        // Unauthenticated clients get only the file descriptors that logged-in users leave free.
         let slots = cx.config.connections_max.saturating_add(spare_connections(cx));
         let free = slots.saturating_sub(sessions.client_count()) as usize;
         let count_max = free.min(Strangers::count_max(cx.config.memory_bytes));
         self.add_stranger(cx, sessions, conn, address, count_max);
     }
 
-    /// Tracks a new session that needs no login, and whose account is therefore unknown until its first request. Closes
-    /// another such session if there are too many.
+    /// Tracks a new session that needs no login. Its account is unknown until its first request. If there are too many
+    /// such sessions, closes one of the others.
     pub(super) fn await_first_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -110,7 +115,7 @@ impl ConnectionSlots {
         self.strangers.remove(session.peer.socket_address().ip(), session.conn);
     }
 
-    /// Returns a sentence describing the limit that blocks this client, and logs it once a minute.
+    /// Returns a sentence describing the limit that blocks this client, and logs that sentence once a minute.
     pub(super) fn report_connection_limit(
         &mut self,
         cx: &Cx<'_>,
@@ -177,8 +182,8 @@ impl ConnectionSlots {
         Err(reason)
     }
 
-    /// Closes the idle connections of accounts that have used up their share, if a connection was refused since the
-    /// last tick.
+    /// If a connection was refused since the last tick, closes the idle connections of every account that has used up
+    /// its share.
     pub(super) fn close_idle(&mut self, cx: &mut Cx<'_>, sessions: &mut Sessions) {
         if !std::mem::take(&mut self.are_short) {
             return;
@@ -203,7 +208,8 @@ impl ConnectionSlots {
     }
 }
 
-/// Whether this connection's account, its address or the shard would be refused another connection.
+/// True if one more connection would be refused because of the limit for this connection's account, for its address, or
+/// for the shard.
 pub(super) fn is_short_of_slots(cx: &Cx<'_>, session: &Session) -> bool {
     let slots = &cx.ledgers.connections;
     session.slot.as_ref().is_some_and(|slot| {

@@ -78,7 +78,7 @@ impl Connections {
         }
     }
 
-    /// Notes a client's administrative change, so that its reply writes a log line.
+    /// Records a client's administrative change, so that a log line is written when the reply is sent.
     #[inline(never)]
     pub fn begin_change(&mut self, cx: &mut Cx<'_>, caller: Caller, parts: Vec<ChangeDescription>) {
         if let Caller::Client(client) = caller
@@ -88,8 +88,8 @@ impl Connections {
         }
     }
 
-    /// Removes a request from its connection's count of open requests. This is needed only for a reply, and for a frame
-    /// that will be dispatched again.
+    /// Removes a request from its connection's count of open requests. Call this only when the request is answered, or
+    /// when its frame will be dispatched again.
     #[inline]
     pub fn end_request(&mut self, caller: Caller) {
         if let Caller::Client(client) = caller
@@ -182,7 +182,7 @@ impl Connections {
         self.reply(cx, caller, Err(refusal));
     }
 
-    /// Refuses a request that no correct client sends. A connection is closed after a few such requests.
+    /// Refuses a request that a correct client would never send. A connection is closed after a few such requests.
     pub fn refuse_malformed(&mut self, cx: &mut Cx<'_>, caller: Caller, reason: &'static str) {
         match caller {
             Caller::Client(client) if client.ticket().tag != kafka::TICKET_TAG => {
@@ -224,7 +224,7 @@ impl Connections {
         }
     }
 
-    /// Takes the oldest result that waits to be merged into its fan-out.
+    /// Dequeues the oldest result that is waiting to be merged into its fan-out.
     #[inline]
     pub fn take_part_result(&mut self) -> Option<PartResult> {
         self.part_results.pop_front()

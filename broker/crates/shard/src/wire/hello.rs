@@ -19,14 +19,14 @@ use crate::wire::session::{Greeting, Phase, Role, Session, Wait, label};
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 
-/// The refusal for a hello that would replace a connection that is slow but alive. It carries no retry time, which is
-/// how clients distinguish it from a connection limit.
+/// The refusal for a hello that tries to replace a slow but live connection. This refusal carries no retry time, so
+/// clients can distinguish it from the refusal for a connection limit.
 const ONLY_SLOW: Refusal =
     Refusal::new(ErrorCode::Overloaded, "the connection to be replaced is slow, not dead: keep it");
 
-/// A partial frame counts as still arriving until this long after its latest bytes. The time that the frame has taken
-/// so far is added to this allowance. A slow link has long pauses for retransmissions and between TLS records, and a
-/// new connection would have to start over.
+/// A partial frame counts as still arriving for this long after its latest bytes, plus the time that the frame has
+/// taken so far. The allowance grows because a slow link pauses for a long time during retransmissions and between TLS
+/// records, and a new connection would have to start the frame over.
 const ARRIVING: Nanos = Nanos::from_millis(500);
 /// Cap on the added time, so that a dead connection is replaced well within a client's delivery timeout.
 const SLOW_PAUSE_MAX: Nanos = Nanos::from_secs(10);
@@ -34,8 +34,8 @@ const SLOW_PAUSE_MAX: Nanos = Nanos::from_secs(10);
 /// The bits of a connection's name that hold its index.
 const INDEX_MASK: u64 = (1 << 24) - 1;
 
-/// The name by which a client knows its connection. Never 0. A client of the same principal that knows the name can
-/// close the connection, so the bits above the index are derived from the shard's secret.
+/// The name by which a client knows its connection. Never 0. Any client with the same principal can close the
+/// connection if it knows the name, so the bits above the index are derived from the shard's secret.
 fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
     let [b0, b1, b2, b3, b4, b5, b6, b7, ..] = config.secret.derive(&[
         b"connection",
@@ -49,9 +49,9 @@ fn name_of(config: &ShardConfig, conn: Conn) -> u64 {
     (hash & !INDEX_MASK).max(INDEX_MASK + 1) | u64::from(conn.index)
 }
 
-/// Whether a connection that has not answered a ping is merely slow, not dead. That is the case if the batch before the
-/// ping is waiting for the disk or a quota, or is still arriving. Replacing the connection would only make the client
-/// send the same bytes again.
+/// Called when a ping on this connection has gone unanswered. Returns true if the connection is merely slow rather than
+/// dead. That is the case if the batch before the ping is waiting for the disk or a quota, or is still arriving.
+/// Replacing the connection would only make the client send the same bytes again.
 fn is_only_slow(cx: &Cx<'_>, session: &Session) -> bool {
     let incoming = &session.incoming;
     let slow_pause = (incoming.last_byte_at - incoming.first_byte_at).min(SLOW_PAUSE_MAX);
@@ -117,8 +117,8 @@ impl Greeter<'_> {
         true
     }
 
-    /// Opens the session of a client that has logged in or needs no login, and sends the `HelloReply`. A session that
-    /// has reauthenticated is already open. `proof` is the final SCRAM message.
+    /// Called once a client has logged in, or if it needs no login. Opens the session and sends the `HelloReply`. After
+    /// a reauthentication, the session is already open. `proof` is the final SCRAM message.
     pub(super) fn complete_hello(
         &mut self,
         cx: &mut Cx<'_>,
@@ -157,8 +157,8 @@ impl Greeter<'_> {
         if replaced.is_some_and(|session| is_only_slow(cx, session)) {
             return refuse_and_close(cx, self.sessions, conn, ticket, ONLY_SLOW);
         }
-        // The connection counts include both this connection and the one that it replaces. A replacement from the same
-        // address leaves the shard's total and the per-address count unchanged, so it skips the limit check.
+        // The connection counts include both this connection and the connection being replaced. A replacement from the
+        // same address leaves the shard's total and the per-address count unchanged, so it skips the limit check.
         let is_exchange = replaced.is_some_and(|session| session.peer.address == peer.address);
         let replaced = replaced.map(|session| session.conn);
         let is_full = !is_exchange
@@ -177,8 +177,8 @@ impl Greeter<'_> {
             return;
         }
         if let Some(replaced) = replaced {
-            // Close the old connection immediately. Otherwise its late batches with level `none` could be appended
-            // after newer batches from the new connection.
+            // Close the old connection immediately. Otherwise its delayed batches with durability level `none` could be
+            // appended after newer batches from the new connection.
             self.sessions.close(cx, replaced, false);
         }
         if let Some(session) = self.sessions.answerable(conn) {

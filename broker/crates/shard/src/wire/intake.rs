@@ -36,14 +36,14 @@ pub(crate) struct Intake {
     slots: ConnectionSlots,
     logins: Logins,
     claims: Claims,
-    /// Indexes of the connections whose grants have not been reviewed since the ACL rules changed.
+    /// Indexes of the connections whose grants still need a review after the latest ACL change.
     unreviewed: Range<usize>,
     /// Set if this broker was removed from the cluster. Its clients are then disconnected once forwarded requests are
     /// answered.
     are_clients_dismissed: bool,
 }
 
-/// The consequence of a closed connection for the rest of the shard.
+/// How a closed connection affects the rest of the shard.
 pub(crate) enum Closed {
     Quietly,
     /// The client left open requests behind. `at_hosts` means that some of them are group or queue requests.
@@ -69,7 +69,7 @@ impl Intake {
         let Self { slots, logins, claims, .. } = self;
         let Connections { sessions, exchanges, pacing, quotas, .. } = connections;
 
-        // Handle the grants and topic lists first, because the claims can use the memory that this frees.
+        // Handle the grants and topic lists first, because the claims can use the memory that is freed there.
         logins.recount_grants(cx);
         pacing.on_tick(cx);
         claims.on_tick(cx, sessions);

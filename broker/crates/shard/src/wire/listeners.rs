@@ -1,7 +1,7 @@
-//! Gives a native client the broker addresses of the listener that the client is connected to.
+//! Gives a native client the broker addresses that match the listener it connected through.
 //!
-//! Handlers do not know the connection, so they write the main addresses. The connection's shard then replaces them in
-//! the reply.
+//! Handlers do not know the connection, so they write the main addresses. The connection's shard then replaces those
+//! addresses in the reply.
 
 use corelog_base::io::connection::ListenerName;
 use corelog_controller::View;

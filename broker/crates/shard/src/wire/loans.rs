@@ -13,11 +13,11 @@ use crate::Cx;
 use crate::step::admission::Line;
 use crate::step::loan::{Loan, Priority};
 
-/// A connection with more open group and queue requests than this gets no reserve for its heartbeats.
+/// If a connection has more open group and queue requests than this, its heartbeats may not use a reserve.
 const HEARTBEATS_OPEN_MAX: u32 = 16;
 
 /// Creates an empty loan for a write that has to wait. The account is looked up here because `dispatch` sets no payer
-/// for batches, most of which never need one.
+/// for batches. Most batches never need a payer.
 pub(crate) fn loan_for_write(
     cx: &Cx<'_>,
     sessions: &Sessions,
@@ -76,8 +76,8 @@ pub(crate) fn name_payer(
     cx.set_payer(Some(loan.with_priority(priority)));
 }
 
-/// Whether there is memory for a received batch in a write group or, if `must_wait` is set, in a buffer of its
-/// connection.
+/// Whether there is memory to store a received batch in a write group. If `must_wait` is set, checks for memory in the
+/// connection's buffer instead.
 #[inline(never)]
 pub(crate) fn has_room_for_batch(
     cx: &Cx<'_>,

@@ -1,8 +1,9 @@
-//! Applies backpressure to connections whose account is short of memory. `step/admission.rs` defines how much memory
-//! they may use.
+//! Applies backpressure to connections whose account is short of memory. `step/admission.rs` defines how much memory an
+//! account may use.
 //!
-//! A partly received request claims all the memory that it will need up front. Its socket is read only once that claim
-//! is granted, so half-read requests never wait for each other. The buffer still grows only as bytes arrive.
+//! A partly received request makes a single up-front claim for all the memory that it will need. The socket is read
+//! only once that claim is granted, so half-read requests never wait for each other. The buffer still grows only as
+//! bytes arrive.
 //!
 //! For example, if 30 producers of one account each send 10 MB to a shard with 256 MiB, seven get their buffers
 //! immediately. The others are queued, and TCP holds their bytes back.
@@ -24,7 +25,7 @@ use crate::Cx;
 use crate::step::admission::Line;
 use crate::step::loan::{Loan, QUIET_BYTES};
 
-/// Maximum number of connections whose memory one tick reclaims.
+/// One tick reclaims memory from at most this many connections.
 const RECALLS_PER_TICK_MAX: usize = 16;
 
 /// The result of a claim.
@@ -33,7 +34,8 @@ pub(super) enum Grant {
     Now,
     /// The connection is queued, and must wait with [`Wait::Memory`].
     Later,
-    /// The request can never fit, has waited too long, or has no memory even for the bytes that have arrived.
+    /// The request can never fit, or it has waited too long, or there is not even enough memory for the bytes that have
+    /// arrived.
     Refused,
 }
 
@@ -68,8 +70,8 @@ impl Claims {
         self.by_account.is_empty()
     }
 
-    /// Claims `bytes` of memory for a request of which `arrived` bytes have been received. Once granted, the claim
-    /// lasts until the connection next consumes bytes.
+    /// Claims `bytes` of memory for a request. `arrived` is the number of bytes received so far. Once granted, the
+    /// claim lasts until the connection next consumes bytes.
     pub(super) fn claim(
         &mut self,
         cx: &mut Cx<'_>,
@@ -81,7 +83,7 @@ impl Claims {
         let Some(session) = sessions.answerable(conn) else { return Grant::Refused };
 
         // Two cases need no check. The smallest buffers are already bounded by the connection limit. Messages from
-        // other brokers must never wait, because they may be what frees memory.
+        // other brokers must never wait, because handling them may free memory.
         if bytes <= session.borrowed.granted_bytes().max(SLOT_BYTES_MIN)
             || session.role != Role::Client
         {
@@ -101,8 +103,8 @@ impl Claims {
             return Grant::Now;
         }
 
-        // A waiting request keeps the bytes that have already arrived. Refuse the request if those bytes would not
-        // leave the account enough memory to complete one of its requests.
+        // A waiting request keeps the bytes that have already arrived. Refuse the request if keeping those bytes would
+        // leave the account too little memory to complete any of its requests.
         let loan = session.borrowed.loan();
         let arrived_bytes = slot_bytes(arrived);
         let queued_bytes = queue.map_or(0, |queue| queue.arrived_bytes);
@@ -164,14 +166,14 @@ impl Claims {
         *self = Self { by_account, load_max: load(cx) };
     }
 
-    /// Picks the connections that must give back memory now, which are the largest connections of the largest accounts,
-    /// and drops their fetch sessions. The caller ends their long polls and watches.
+    /// Picks the connections that must give back memory now, and drops their fetch sessions. These are the largest
+    /// connections of the largest accounts. The caller ends their long polls and watches.
     pub fn recall(&self, cx: &mut Cx<'_>, sessions: &mut Sessions) -> Vec<Conn> {
         if self.is_empty() && !cx.is_memory_short() {
             return Vec::new();
         }
 
-        // If the shard as a whole is not short of memory, the waiting requests are limited only by their own accounts'
+        // If the shard as a whole has enough memory, the waiting requests are limited only by their own accounts'
         // shares. In that case, do not recall memory from accounts that hold less than every waiting account.
         let waiting = self.by_account.keys();
         let held_min = if cx.is_memory_short() {
@@ -226,7 +228,7 @@ fn load(cx: &Cx<'_>) -> usize {
     cx.used_bytes() + cx.ledgers.borrowed.held()
 }
 
-/// Whether any memory that the loan's holder takes beyond its limit would come out of other tenants' reserves.
+/// True if the loan's holder would be using other tenants' reserves by taking any memory beyond its limit.
 pub(super) fn fills_reserves(cx: &Cx<'_>, loan: &Loan) -> bool {
     loan.charge().held_by_tenant() > cx.config.memory_bytes / 4
         && cx.room_below(Line::ModestAccount) == 0

@@ -3,7 +3,7 @@
 //! ```text
 //! bytes ─ receive ─ frame ─ native::decode ─▶ Input ─▶ (dispatch, handler) ─▶ reply ─ native::encode ─ session ─ bytes
 //! ```
-//! No other folder sees a session. Only this folder and `cluster` name a kind of frame.
+//! No other folder sees a session. Only this folder and `cluster` refer to frame kinds.
 //!
 //! An owner keeps its state in private fields, while a handler is stateless and borrows the owners that it modifies.
 //! The shard holds the owners in three groups: [`Intake`] for the inbound path, [`Connections`] for the outbound path,

@@ -1,8 +1,8 @@
 //! Spreads the long-running work of Kafka exchanges over turns, so that other requests wait for at most one time slice.
 //!
-//! In each turn, one exchange that asked for a turn continues, one slice of a [`TopicList`] is encoded, and a complete
-//! list is sent to a few of its clients. Both queues serve accounts round-robin. A memory shortage delays a list, but
-//! never closes a connection.
+//! Each turn does three things: it resumes one exchange that asked for a turn, encodes one slice of a [`TopicList`],
+//! and sends a complete list to a few of the clients that are waiting for it. Both queues serve accounts round-robin. A
+//! memory shortage delays a list, but never closes a connection.
 
 use corelog_base::account::{Account, FairQueue};
 use corelog_base::io::connection::Conn;
@@ -14,13 +14,13 @@ use super::session::table::Sessions;
 use crate::Cx;
 use crate::step::admission::admitted_bytes;
 
-/// Sending also takes the shard's time, so one turn responds to clients only until their lists add up to this size.
+/// Sending also uses the shard's time, so a turn stops responding to clients once the lists sent add up to this size.
 const ANSWERED_BYTES_PER_TURN: usize = 1 << 20;
 const ANSWERS_PER_TURN: usize = 16;
-/// Memory that must be free in the budget for a slice. It is enough for the largest topic.
+/// A slice is encoded only if this much of the budget is free. The amount is enough for the largest topic.
 const SLICE_BYTES_MAX: usize = 1 << 20;
-/// Complete lists that no client is waiting for are kept for later clients, up to this count and this many seconds, and
-/// only while memory is ample.
+/// If no client is waiting for a complete list, the list is kept for later clients, but only while memory is ample.
+/// These constants limit the number of such lists, and how many seconds each is kept.
 const KEPT_LISTS_MAX: usize = 4;
 const KEPT_TICKS_MAX: u32 = 10;
 
@@ -100,8 +100,8 @@ impl Pacing {
         let (position, next) =
             self.lists.iter().enumerate().find(|(_, shared)| !shared.list.is_complete())?;
 
-        // While memory is short, start at most one list per tick. That way, lists that clients do not read cannot crowd
-        // out producers, and producers cannot block the lists forever.
+        // While memory is short, start at most one list per tick. That way, unread lists cannot crowd out producers,
+        // and producers cannot block the lists forever.
         let may_begin = is_memory_ample(cx) || !self.has_begun_list;
         (cx.can_hold(SLICE_BYTES_MAX) && (may_begin || next.list.bytes() > 0)).then_some(position)
     }
@@ -161,13 +161,13 @@ impl Pacer<'_> {
         cx.work.add(SLICE_WORK);
         cx.counters.kafka_topic_list_slices += 1;
 
-        // A list that is complete after its first slice is small, so it does not count toward the limit of one list per
-        // tick.
+        // If a list is complete after its first slice, it is small, so it does not count toward the limit of one list
+        // per tick.
         self.pacing.has_begun_list |=
             bytes_before == 0 && shared.list.bytes() > 0 && !shared.list.is_complete();
 
-        // The list is too large for this shard's budget, so disconnect its clients. Waiting would not help, and the
-        // partial list would hold memory that other clients need.
+        // The list is too large for this shard's budget, so disconnect the clients that are waiting for the list.
+        // Waiting would not help, and the partial list would hold memory that other clients need.
         if shared.list.bytes() > admitted_bytes(cx.config.memory_bytes) / 2 {
             let clients = std::mem::take(&mut shared.clients);
             for &conn in clients.items() {

@@ -1,7 +1,7 @@
 //! From received bytes to frames, for client and broker connections.
 //!
-//! Complete frames are handled in place, in the shared receive buffer. An incomplete frame moves to a buffer of the
-//! session. A session that must wait is not read from, so the remote side sees TCP backpressure.
+//! Complete frames are handled in place, in the shared receive buffer. An incomplete frame is moved to the session's
+//! own buffer. While a session waits, its socket is not read, so the remote side sees TCP backpressure.
 //!
 //! A frame is always handled whole. `turns` decides how many frames a session handles before it yields to others.
 //!
@@ -85,7 +85,7 @@ pub(crate) struct Unparsed {
 pub(super) enum ParseEnd {
     /// All bytes are consumed.
     Empty,
-    /// An incomplete frame is left. The number is its full size in bytes, as far as known.
+    /// An incomplete frame is left. The number is the frame's full size in bytes, as far as that is known.
     Partial(usize),
     Waiting(Wait),
     Closed,
@@ -93,7 +93,7 @@ pub(super) enum ParseEnd {
 
 pub(crate) enum NextFrame {
     Frame(Frame),
-    /// A batch of this size was refused for lack of memory, before all of it had arrived.
+    /// A batch of this size had only partly arrived when it was refused for lack of memory.
     BatchRefused {
         bytes: u32,
     },
@@ -128,7 +128,8 @@ impl Unparsed {
         self.is_metered
     }
 
-    /// Checks again whether quotas apply, because a login among these bytes may have given the session a meter.
+    /// Checks again whether quotas apply, because these bytes may have contained a login that attached a meter to the
+    /// session.
     #[inline]
     pub(super) fn update_metering(&mut self, session: &Session) {
         self.is_metered = session.meter.is_some();
@@ -168,7 +169,7 @@ impl Unparsed {
         if session.work.is_turn_over(cx.work.total() + cost::copy(self.used as u64)) {
             return Err(ParseEnd::Waiting(Wait::Turn));
         }
-        // When memory is short, stop handling requests from a client that does not read its replies.
+        // When memory is short and a client is not reading its replies, stop handling that client's requests.
         let is_short = session.unread_bytes() > SEND_BYTES_MAX_LOW_MEMORY && {
             session.recount_requests();
             session.role == Role::Client && cx.room_for(session.borrowed.loan()) == 0
@@ -193,7 +194,7 @@ impl Unparsed {
     }
 }
 
-/// Splits connections' bytes into frames, and buffers those that must wait.
+/// Splits connections' bytes into frames, and buffers the bytes that must wait.
 pub(crate) struct Receiver<'a> {
     pub(super) sessions: &'a mut Sessions,
     pub(super) claims: &'a mut Claims,
@@ -215,8 +216,8 @@ impl Receiver<'_> {
         incoming.last_bytes = piece.len as usize;
         session.timeouts.on_progress(piece.len as usize);
 
-        // The driver has read into the session's own buffer. The driver does that only once per request from the shard,
-        // so `end_parse` must request the next read.
+        // The driver has read into the session's own buffer. The driver performs only one such read each time the shard
+        // asks, so `end_parse` must request the next read.
         let is_own = incoming.is_own(piece);
         if is_own {
             incoming.received_own(piece);
@@ -226,7 +227,7 @@ impl Receiver<'_> {
             return None;
         }
 
-        // A waiting session can receive bytes that the driver read before it was told to pause.
+        // A waiting session can still receive bytes, if the driver read them before the pause took effect.
         let is_waiting = session.wait != Wait::No;
         // Append new bytes to those that the session already holds, because a frame must be contiguous.
         let is_held = is_own || is_waiting || incoming.held_bytes() > 0;
@@ -273,7 +274,7 @@ impl Receiver<'_> {
 
             cx.work.add(cost::FRAME);
             let rest = piece.len as usize;
-            // A connection that has not logged in must not make the broker hold a large buffer.
+            // A connection that has not logged in must not be able to make the broker hold a large buffer.
             let frame_bytes_max = match (session.phase, session.role) {
                 (Phase::BeforeHello | Phase::Authenticating, _) | (_, Role::Dialed { .. }) => {
                     FRAME_BYTES_PRE_HELLO
@@ -382,9 +383,10 @@ impl Receiver<'_> {
                     session.reading = Reading::Paused;
                     cx.effects.push(Effect::Pause { conn });
                 }
-                // Shrink the buffer in two cases. If the connection waits for memory, its previous request's buffer may
-                // be the very memory that the queued connections need. And if memory is short, a few bytes left after a
-                // large batch must not keep that buffer allocated, because the batch's copy needs the memory.
+                // Shrink the buffer in two cases. First, if the connection is waiting for memory, the queued
+                // connections may need the very buffer that its previous request used. Second, if memory is short, a
+                // few leftover bytes must not keep a large batch's buffer allocated, because the batch's copy needs
+                // that memory.
                 let is_nearly_empty = matches!(wait, Wait::Turn | Wait::Results)
                     && session.incoming.held_bytes() <= SLOT_BYTES_MIN;
                 if wait == Wait::Memory || is_nearly_empty && cx.is_memory_short() {
@@ -402,7 +404,8 @@ impl Receiver<'_> {
 
         let needs_limit = match end {
             ParseEnd::Waiting(Wait::Sends | Wait::Results | Wait::Quota) => true,
-            // Bytes that were already in the session's own buffer have a grant, or have passed this limit before.
+            // Bytes that were already in the session's own buffer either are covered by a grant, or have been checked
+            // against this limit before.
             ParseEnd::Waiting(Wait::Turn | Wait::Inspection) => !is_held,
             _ => false,
         };
@@ -412,8 +415,8 @@ impl Receiver<'_> {
         used
     }
 
-    /// Replies to an invalid frame if its header allows that, and closes the connection unless the frame can be
-    /// skipped. Returns the number of bytes consumed, out of `rest`.
+    /// Replies to an invalid frame if its header makes a reply possible. Then skips the frame or, if that is
+    /// impossible, closes the connection. Returns the number of bytes consumed, out of `rest`.
     fn on_bad_frame(
         &mut self,
         cx: &mut Cx<'_>,

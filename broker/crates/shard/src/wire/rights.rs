@@ -1,8 +1,8 @@
 //! Applies the ACL rules to sessions' requests (I20), and to their waiting requests when the rules change (I21).
 //!
 //! Each session has its `Grants`, which hold its subject and the permissions that it has used. After each ACL change, a
-//! review scans the sessions and closes any connection that has lost a read permission while it has waiting requests.
-//! That cancels those requests on all shards, and the client's next requests are checked as usual.
+//! review scans the sessions and closes any connection that has waiting requests and has lost a read permission.
+//! Closing cancels those requests on all shards, and the client's next requests are checked as usual.
 
 use corelog_api::audit::AuditEvent;
 use corelog_api::{
@@ -20,7 +20,7 @@ use super::session::Session;
 use super::session::table::Sessions;
 use crate::Cx;
 
-/// The memory of all sessions' grants. It takes at most a thirty-second of the shard's budget.
+/// The memory of all sessions' grants. It uses at most 1/32 of the shard's budget.
 #[derive(Debug, Default)]
 pub(super) struct GrantMemory {
     pool: GrantPool,
@@ -108,7 +108,7 @@ pub(crate) fn check_partition(
     grants.require_partition(cx.view.state(), operation, partition)
 }
 
-/// The client behind a caller on this shard.
+/// Returns the subject of the client that a caller on this shard represents.
 pub(crate) fn subject_of(sessions: &Sessions, caller: Caller) -> Subject {
     let session = caller.conn().and_then(|conn| sessions.get(conn));
     session.and_then(|session| session.grants.subject().cloned()).unwrap_or_default()
@@ -126,10 +126,11 @@ fn grants_of(sessions: &mut Sessions, caller: Caller) -> Option<&mut Grants> {
     Some(&mut sessions.get_mut(caller.conn()?)?.grants)
 }
 
-/// Closes a connection that has lost a read permission while it has waiting requests.
+/// Closes a connection if it has waiting requests and has lost a read permission.
 pub(super) fn review_rights(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) {
     let Some(session) = sessions.answerable(conn) else { return };
-    // A batch that is waiting for its acknowledgment was allowed when it was accepted, and its reply reveals nothing.
+    // If a batch is waiting for its acknowledgment, its permission was checked when it was accepted, and the
+    // acknowledgment reveals nothing.
     let is_waiting = [RequestClass::Watch, RequestClass::Coordination, RequestClass::General]
         .into_iter()
         .any(|class| session.open_requests.has(class));

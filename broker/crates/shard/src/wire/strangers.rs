@@ -1,4 +1,4 @@
-//! Bounds the sessions that have not logged in yet.
+//! Limits the number of sessions that have not logged in yet.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -36,8 +36,8 @@ impl Strangers {
         STRANGERS_MAX.min(memory_bytes / BUDGET_BYTES_PER_STRANGER)
     }
 
-    /// Adds a session. If `count_max` is reached, returns the session to close, which is the oldest one from the
-    /// address that has the most sessions. A flood from a few addresses therefore displaces only its own sessions.
+    /// Adds a session. If `count_max` is reached, returns a session to close: the oldest session from the address with
+    /// the most sessions. A flood from a few addresses therefore displaces only its own sessions.
     pub fn insert(&mut self, address: IpAddr, conn: Conn, count_max: usize) -> Option<Conn> {
         let mut evicted = None;
         if self.count >= count_max
@@ -53,7 +53,8 @@ impl Strangers {
         evicted
     }
 
-    /// Ties between addresses are broken by picking the oldest session, so that no address is always the first to lose.
+    /// Ties between addresses are broken by picking the oldest session, so that the same address does not lose every
+    /// tie.
     fn oldest_of_the_largest(&self) -> Option<(Network, Conn)> {
         let (network, strangers) = self.by_network.iter().max_by_key(|(_, strangers)| {
             (strangers.len(), Reverse(strangers.front().map(|oldest| oldest.arrival)))

@@ -5,8 +5,8 @@
 //! Any progress in either direction restarts the timeout, so a slow link alone never closes a connection.
 //!
 //! This rule would let slow clients hold on to resources that others need. Therefore, while an account is short of
-//! memory or connections, its connections must complete a frame or a send within the timeout, or transfer
-//! `FRAME_BYTES_PER_TICK_MIN` per tick.
+//! memory or connections, its connections must complete a frame or a send within the timeout, or must transfer
+//! `FRAME_BYTES_PER_TICK_MIN` bytes per tick.
 
 use corelog_base::io::connection::Conn;
 use corelog_base::io::time::Nanos;
@@ -56,13 +56,13 @@ pub(super) enum Timeout {
     Running,
     /// The connection needs no more ticks.
     Stopped,
-    /// A Kafka client has not begun SASL in time. The caller logs it in by its certificate.
+    /// A Kafka client has not begun SASL in time. The caller logs the client in with its certificate.
     IdleWithCertificate,
     /// A Kafka client's transaction is stuck. The caller disconnects the client to wake it.
     Hanging,
 }
 
-/// Advances the timeouts of a connection, and closes it if one has expired.
+/// Advances a connection's timeouts, and closes the connection if a timeout has expired.
 pub(super) fn tick_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn) -> Timeout {
     let Some(session) = sessions.get_mut(conn) else { return Timeout::Stopped };
     if session.phase.is_before_login() {
@@ -80,7 +80,8 @@ pub(super) fn tick_session(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn)
         return Timeout::Running;
     }
 
-    // The client's frame timeout is paused during the waits checked below, because the broker causes all of them.
+    // The client's frame timeout is paused during the waits checked below, because the broker itself causes all of
+    // these waits.
     let is_sending = session.outgoing.has_sends();
     let is_partial = session.is_within_frame() && !session.is_closing();
     if (is_sending || is_partial && session.wait == Wait::No) && has_timed_out(cx, session) {
@@ -117,8 +118,8 @@ fn has_timed_out(cx: &Cx<'_>, session: &mut Session) -> bool {
     if may_be_slow && moved_bytes > 0 {
         timeouts.restart();
     }
-    // A tick in which enough bytes were transferred never counts as stalled, so that large frames still get through
-    // when memory is short.
+    // A tick never counts as stalled if enough bytes were transferred during it, so large frames still get through when
+    // memory is short.
     timeouts.stalled_ticks += u32::from(moved_bytes < FRAME_BYTES_PER_TICK_MIN);
     timeouts.stalled_ticks > ticks_max
 }

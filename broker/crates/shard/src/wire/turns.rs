@@ -1,8 +1,9 @@
 //! Decides when a connection may handle its bytes.
 //!
-//! New bytes are handled immediately, unless their account has used up its time slice for this pass, or is busy while
-//! another account is competing with it. In that case the connection waits, unread, for a turn. As a result, 500 busy
-//! connections from one account delay another account no more than a single connection would.
+//! New bytes are normally handled immediately. There are two exceptions: the account has used up its time slice for
+//! this pass, or the account is busy while another account is competing with it. In both cases the connection waits for
+//! a turn, and is not read in the meantime. As a result, 500 busy connections from one account delay another account no
+//! more than a single connection would.
 
 use std::rc::Rc;
 
@@ -16,8 +17,8 @@ use super::session::{Role, Session, Wait};
 use crate::Cx;
 use crate::step::work::{Inflow, Payer};
 
-/// Amount of work that one connection may cause in its turn. It is small enough that several connections of an account
-/// fit into a slice.
+/// Amount of work that one connection may cause in its turn. The amount is small enough that several of an account's
+/// connections can have their turns within one slice.
 const TURN_WORK: u64 = SLICE_WORK / 4;
 
 /// A session's scheduling state.
@@ -48,8 +49,8 @@ impl Session {
         }
     }
 
-    /// Sets how much work newly arrived bytes may cause immediately. `is_held` means that the bytes are in the
-    /// session's own buffer.
+    /// Sets the amount of work that may be spent immediately on newly arrived bytes. `is_held` means that the bytes are
+    /// in the session's own buffer.
     #[inline]
     pub(super) fn admit_work(&mut self, cx: &mut Cx<'_>, bytes: u32, is_held: bool) {
         if self.role != Role::Client {
@@ -67,7 +68,7 @@ impl Session {
         self.work.inflow.add(now, bytes);
 
         // Bytes that wait for a turn must be copied into a buffer. When memory is short, it is better to handle them
-        // now, even beyond the account's slice, up to the limit of `may_overdraw`. Past that limit they wait, and
+        // now, even beyond the account's slice, up to the limit of `may_overdraw`. Past that limit the bytes wait, and
         // `limit_paused_bytes` bounds their memory.
         let mut allowed = cx.work.admit(now, payer);
         let needs_buffer = !is_held && bytes as usize > SLOT_BYTES_MIN;
@@ -96,8 +97,8 @@ impl Sessions {
         self.get(conn).map(Session::paying_account).unwrap_or_default()
     }
 
-    /// Whether a batch is part of a bulk load. A small batch on a quiet connection is not, whatever else its account
-    /// sends.
+    /// Whether a batch is part of a bulk load. A small batch on a quiet connection never counts as bulk, regardless of
+    /// what else the account sends.
     #[inline]
     pub fn is_bulk(&self, cx: &Cx<'_>, caller: Caller, batch_bytes: u32) -> bool {
         let Some(session) = caller.conn().and_then(|conn| self.get(conn)) else {

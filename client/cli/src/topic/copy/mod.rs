@@ -2,7 +2,7 @@
 //!
 //! The source is read in order, and the n-th record copied from a partition gets offset n in the target. The command
 //! therefore keeps no state: a second run derives its position from the target's end offset, and verifies that position
-//! by comparing the last record. That part is in `records.rs`. This file creates the topic, and carries over the
+//! by comparing the last record. `records.rs` copies the records. This file creates the topic, and carries over the
 //! progress of groups and queues.
 
 mod records;
@@ -40,7 +40,7 @@ const TRANSACTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Committed records keep their partitions, keys, headers and timestamps. Records get new offsets, and group offsets
 /// are translated. Queues are copied without their finished jobs. If interrupted, run the same command again to
 /// continue. Stop the producers, consumers and workers of the new topic first, because a group keeps any offset that it
-/// already has in the new topic.
+/// has already committed in the new topic.
 #[derive(Args, Debug)]
 pub struct CopyTopic {
     /// Name of the topic in the other cluster.
@@ -211,7 +211,7 @@ impl Readers {
     }
 }
 
-/// Whether a config is applied only after the records are copied, because the config would change or reject the
+/// Whether a config must be applied only after the records are copied. Such a config would change or reject the
 /// records' timestamps, or keep an operator from deleting a failed copy.
 fn is_late(config: &TopicConfig) -> bool {
     config.name.starts_with("message.timestamp.") || config.name == PROTECTED_CONFIG
@@ -271,8 +271,8 @@ fn plan_partitions(
     bounds: Vec<PartitionOffsets>,
     readers: &Readers,
 ) -> Vec<PartitionCopy> {
-    // Records that all queues have finished are left out only under the `queue` policy. Under other policies, consumers
-    // may still want them.
+    // Skip the records that all queues have finished, but only under the `queue` policy. Under other policies,
+    // consumers may still want those records.
     let drops_finished =
         source.settings.cleanup.policy == CleanupPolicy::Queue && !readers.queues.is_empty();
 
@@ -301,7 +301,7 @@ impl Side<'_> {
     }
 
     /// Waits until the currently open transactions have ended, and then returns each partition's offset range. An open
-    /// transaction would hide all records after its first record.
+    /// transaction would hide every record from the transaction's first offset on.
     fn stable_bounds(&self, mut progress: Progress) -> Result<Vec<PartitionOffsets>> {
         let deadline = Instant::now() + TRANSACTION_WAIT_MAX;
         let mut bounds = self.bounds()?;

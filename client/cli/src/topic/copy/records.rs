@@ -36,7 +36,7 @@ pub struct PartitionCopy {
     /// Number of offsets that were skipped because the source cannot read them.
     lost: u64,
     /// `marks` lists the source offsets that must be translated into target offsets, in ascending order. `translations`
-    /// has the results for those that the copy has already reached.
+    /// holds the results for the marks that the copy has already reached.
     marks: Vec<Offset>,
     translations: Vec<Offset>,
 }
@@ -130,7 +130,7 @@ impl<'a> Transfer<'a> {
     /// Skips as many records as the target already has, and returns their number. Writes nothing.
     ///
     /// # Errors
-    /// If the last record of a target partition is not the one that a copy would have there.
+    /// If a target partition's last record differs from the source record that belongs at that offset.
     pub fn pass_earlier_copy(&mut self, partitions: &mut [PartitionCopy]) -> Result<u64> {
         let target = self.target;
         let ends: Vec<Offset> =
@@ -179,8 +179,8 @@ impl<'a> Transfer<'a> {
 
         let copied = read.and_then(|_| in_flight.into_iter().try_for_each(confirm));
         if copied.is_err() {
-            // The first error aborts the command. Close the client and ignore its result, so that the failures of later
-            // records are not reported as well.
+            // The first error aborts the command. Close the client and ignore the result of closing it, so that the
+            // failures of later records are not reported as well.
             _ = self.target.session.client.clone().close();
         }
         copied.map(|()| sent)
@@ -254,8 +254,8 @@ impl<'a> Transfer<'a> {
     }
 }
 
-/// Calls `on_record` for each record of the batch that is to be copied. Returns `Break` at the end of the partition, or
-/// if `on_record` returns `Break`.
+/// Calls `on_record` for each record that is to be copied from the batch. Returns `Break` at the end of the partition,
+/// or if `on_record` returns `Break`.
 fn pass_batch(
     copy: &mut PartitionCopy,
     batch: &FetchedBatch,
@@ -326,7 +326,7 @@ fn send(producer: &corelog::Producer, topic: &str, placed: &Placed<'_>) -> Resul
 }
 
 /// Waits for a record's delivery, and checks that the record got the expected offset. All offset translations rely on
-/// that.
+/// this check.
 fn confirm((delivery, expected): (Delivery, Offset)) -> Result<()> {
     let report = delivery.wait().map_err(not_stored)?;
     if report.offset == Some(expected) {

@@ -4,12 +4,12 @@
 //!
 //! The latency of a batch is that of its oldest record, from `produce` to delivery, so the measurement errs on the slow
 //! side. After each interval, the 99th percentile (by records) is compared with the goal. An interval lasts 20 times
-//! the goal, between 20 ms and 1 s. An interval is extended up to tenfold while fewer than 10 batches were delivered
-//! and nothing is late. An undelivered record that is older than the goal counts as late too.
+//! the goal, but at least 20 ms and at most 1 s. If fewer than 10 batches have been delivered and nothing is late, the
+//! interval is extended, up to tenfold. An undelivered record that is older than the goal counts as late too.
 //!
-//! The goal is **missed** after eight intervals in a row above it, and while the error budget is spent: see
-//! `budget.rs`. The goal is **met** again after three intervals in a row within it. The user is notified of both
-//! changes.
+//! The goal is **missed** if the percentile exceeds it in eight consecutive intervals. It is also missed while the
+//! error budget is spent: see `budget.rs`. The goal is **met** again once the percentile stays within it for three
+//! consecutive intervals. The user is notified of both changes.
 
 mod budget;
 #[cfg(test)]
@@ -23,15 +23,15 @@ use crate::engine::step::latencies::Latencies;
 use crate::engine::step::time::{MILLIS, Monotonic};
 use crate::engine::{ObjectiveReport, ObjectiveState};
 
-/// An interval with fewer than `BATCHES_MIN` batches is extended as long as no record is late, up to `LENGTH_MAX` times
-/// its usual length.
+/// If an interval has fewer than `BATCHES_MIN` batches and no record is late, the interval is extended, up to
+/// `LENGTH_MAX` times its usual length.
 const BATCHES_MIN: u64 = 10;
 const LENGTH_MAX: u64 = 10;
 
-/// Number of consecutive intervals above the goal after which the goal counts as missed.
+/// The goal counts as missed after this many consecutive intervals above it.
 const MISSES_MAX: u32 = 8;
 
-/// Number of consecutive intervals within the goal after which the goal counts as met again.
+/// The goal counts as met again after this many consecutive intervals within it.
 const HITS_MIN: u32 = 3;
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Objective {
     /// The latency goal in ns. All latencies in this module are in ns.
     goal: u64,
     state: ObjectiveState,
-    /// Consecutive intervals within the goal, and above it.
+    /// The number of consecutive intervals within the goal, and the number above the goal.
     hits: u32,
     misses: u32,
     last_p99: u64,

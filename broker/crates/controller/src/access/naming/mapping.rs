@@ -1,17 +1,18 @@
-//! Kafka's `ssl.principal.mapping.rules`: a list of `RULE:pattern/replacement/` and `DEFAULT`, separated by commas.
+//! Kafka's `ssl.principal.mapping.rules`: a comma-separated list in which each item is `RULE:pattern/replacement/` or
+//! `DEFAULT`.
 //!
-//! The first rule whose pattern matches the whole subject gives the name. `DEFAULT` matches every subject, and keeps
-//! it. An `L` or a `U` after a rule converts the name to lower or upper case.
+//! The first rule whose pattern matches the whole subject determines the name. `DEFAULT` matches every subject, and
+//! leaves it unchanged. An `L` or a `U` after a rule converts the name to lower or upper case.
 
 use std::sync::Arc;
 
 use regex_lite::{Captures, Regex, RegexBuilder};
 
 /// Length limits for the mapping rules and for a subject. They are needed because a shard maps a subject within one
-/// step, in time proportional to both lengths.
+/// step, and the time that this takes is proportional to both lengths.
 const TEXT_BYTES_MAX: usize = 4096;
 const SUBJECT_BYTES_MAX: usize = 1024;
-/// Limits the size of a compiled pattern, which counted repetitions can make far larger than its text.
+/// Limits the size of a compiled pattern. With counted repetitions, a compiled pattern can be far larger than its text.
 const COMPILED_BYTES_MAX: usize = 64 << 10;
 
 const SYNTAX: &str =
@@ -20,8 +21,8 @@ const SYNTAX: &str =
 /// The attributes that a subject names by a keyword. Any other attribute appears as `number=#hexadecimal`.
 const KEYWORDS: [&str; 9] = ["CN", "C", "L", "ST", "STREET", "O", "OU", "UID", "DC"];
 
-/// Matches a substring of a subject that starts at an attribute value. In such a substring, an unescaped `=` can occur
-/// only after a `,` or `+` has started the next attribute.
+/// Matches part of a subject, starting at an attribute value. In that part, an unescaped `=` can occur only after a `,`
+/// or `+` has started the next attribute.
 const FROM_VALUE: &str = r"(?:[^=]|\\=)*(?:[,+].*)?";
 
 /// A list of mapping rules. A clone shares them.
@@ -109,7 +110,7 @@ impl Mapping {
         self.keeps_subject(name) || self.reachable_replacements().any(is_expected)
     }
 
-    /// Whether only a certificate with exactly this subject gets the name.
+    /// Whether this name can come only from a certificate whose subject is exactly this name.
     pub(super) fn yields_only_as_subject(&self, name: &str) -> bool {
         self.keeps_subject(name) && self.last_replacement_for(name).is_none()
     }
@@ -119,13 +120,13 @@ impl Mapping {
         if self.keeps_subject(name) && !next.keeps_subject(name) {
             return false;
         }
-        // The name is a whole subject that only the new mapping rules produce. A Deny rule for this name was therefore
-        // added in preparation for the new mapping, and must not block the switch.
+        // The name is a whole subject, and only the new mapping rules produce it. A Deny rule for this name must
+        // therefore have been added in preparation for the new mapping, so it must not block the switch.
         if next.keeps_subject(name) && !self.may_yield(name) {
             return true;
         }
-        // We cannot tell which subjects a replacement rule maps to this name. So require that the last rule that may
-        // produce the name, and all rules before it, are unchanged.
+        // We cannot tell which subjects a replacement rule maps to this name. So find the last rule that may produce
+        // the name, and require that it and all earlier rules are unchanged.
         self.last_replacement_for(name)
             .is_none_or(|last| self.rules.get(..=last) == next.rules.get(..=last))
     }
@@ -160,7 +161,7 @@ impl PartialEq for Mapping {
 impl Eq for Mapping {}
 
 impl MappingRule {
-    /// Returns the rule at the start of a text, and the rest of the text.
+    /// Parses the rule at the start of `text`. Returns the rule together with the remaining text.
     fn parse(text: &str) -> Result<(Self, &str), String> {
         if let Some(rest) = text.strip_prefix("DEFAULT") {
             return Ok((Self::Default, rest));
@@ -218,9 +219,9 @@ impl Replacement {
         let possible_results = compile(&results_with(".*"))?;
 
         // Narrow down what a group can capture, where possible. If `$1` could be any whole subject, we could never
-        // recognize that an ACL rule for a subject cannot match.
+        // detect an ACL rule that names a subject but cannot match.
         let group = if groups_begin_values(pattern_text, group_count) { FROM_VALUE } else { ".*" };
-        // If the pattern does not match to the end of the subject, the rest of the subject stays in the name.
+        // If the match ends before the subject does, the rest of the subject stays in the name.
         let reaches_end = pattern_text.ends_with('$') || pattern_text.ends_with(".*");
         let end = if reaches_end && !pattern_text.contains('|') { "$" } else { "" };
         let expected_results = compile(&(results_with(group) + end))?;
@@ -245,7 +246,8 @@ impl Replacement {
             }
             text
         };
-        // As in Kafka, the replacement uses the pattern without added anchors. So a lazy pattern may replace only a part of the subject.
+        // As in Kafka, no anchors are added to the pattern for the replacement. So a lazy pattern may replace only a
+        // part of the subject.
         Some(self.case.apply(self.pattern.replace_all(subject, expand).into_owned()))
     }
 

@@ -59,7 +59,7 @@ impl CertificateNaming {
             .map_err(|error| format!("`tls.principal` names a certificate {name:?}, but {error}"))
     }
 
-    /// Whether some certificate may map to this principal. Mapping rules cannot be inverted, so this returns true when
+    /// Whether any certificate could map to this principal. Mapping rules cannot be inverted, so this returns true when
     /// in doubt.
     pub fn may_yield(&self, principal: &Principal) -> bool {
         let Some(name) = name_of(principal) else { return false };
@@ -70,8 +70,8 @@ impl CertificateNaming {
         }
     }
 
-    /// Detects a subject that was probably written in the wrong order. Returns the `CN=...` attribute if the principal
-    /// can only be a whole subject and ends with that attribute. Few real subjects end with their common name, but
+    /// Detects a subject that was probably written in the wrong order. If the principal must be a whole subject, and it
+    /// ends with a `CN=...` attribute, returns that attribute. Few real subjects end with their common name, but
     /// openssl prints typical subjects that way.
     pub fn trailing_common_name<'a>(&self, principal: &'a Principal) -> Option<&'a str> {
         let Self::Subject(mapping) = self else { return None };

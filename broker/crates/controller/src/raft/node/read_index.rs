@@ -1,8 +1,8 @@
 //! Determines, without writing to the log, whether this member has applied everything that the group has committed.
 //!
 //! The member asks all voters for their term in a numbered round, and the leader also returns its commit index. If a
-//! quorum is in that leader's term, then no later leader had committed anything when the round began, so the state is
-//! current once it reaches that index.
+//! quorum is in that leader's term, then no later leader had committed anything when the round began, so this member's
+//! state is current once the member has applied that index.
 //!
 //! This is Raft's ReadIndex (Ongaro 2014, section 6.4), except that the requesting member counts the quorum. That takes
 //! one round trip instead of two, and the leader keeps no state for it.
@@ -37,8 +37,8 @@ pub enum ReadProgress {
 }
 
 impl RaftNode {
-    /// Starts a round, or retries it for the voters that have not replied. `number` must differ from that of every
-    /// earlier round, including rounds started by earlier processes.
+    /// Starts a round, or retries it for the voters that have not replied. `number` must not have been used for any
+    /// earlier round, even by an earlier process.
     pub fn ask_read_index(&mut self, number: u64) {
         let (me, term) = (self.config.id, self.raw.raft.term);
         if (self.read.number, self.read.term) != (number, term) {
@@ -80,13 +80,13 @@ impl RaftNode {
         }
     }
 
-    /// Whether this member is the leader but has not yet applied everything that it or an earlier leader has committed.
+    /// True if this member is the leader and still has to apply entries that it or an earlier leader has committed.
     pub fn is_leading_behind(&self) -> bool {
         self.leader_read_index().is_some_and(|index| self.applied() < index)
     }
 
-    /// An index at or above that of every entry committed up to this term. Returns `None` unless this member is the
-    /// leader.
+    /// Returns an upper bound on the index of any entry committed in this term or earlier, or `None` if this member is
+    /// not the leader.
     fn leader_read_index(&self) -> Option<u64> {
         let raft = &self.raw.raft;
         // Until its first commit, a new leader knows only that all committed entries are in its log.
@@ -96,7 +96,7 @@ impl RaftNode {
     }
 
     /// Replies to a read index request immediately, even if the disk hangs. That is safe because the in-memory term is
-    /// at least as high as the term of any vote cast.
+    /// at least as high as the term of any vote that this member has cast.
     pub(super) fn on_read_index(&mut self, from: ReplicaId, round: u64) {
         let term = self.raw.raft.term;
         if term > 0 {

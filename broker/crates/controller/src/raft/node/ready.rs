@@ -32,9 +32,9 @@ impl RaftNode {
         self.update_status();
     }
 
-    /// Keeps only the latest heartbeat reply per leader while a record is in flight. A disk may hang for days while ten
-    /// heartbeats arrive per second, and the crate remembers every `Ready` until it is durable, so we avoid taking a
-    /// `Ready` for each reply.
+    /// While a record is in flight, keeps only the latest heartbeat reply per leader, to avoid taking a `Ready` for
+    /// each reply. The crate remembers every `Ready` until it is durable, and a disk may hang for days while ten
+    /// heartbeats arrive per second.
     fn hold_heartbeat_replies(&mut self) {
         let Some(last) = self.disk.in_flight.back_mut() else { return };
         let is_reply =
@@ -66,8 +66,8 @@ impl RaftNode {
             self.disk.vote_record = self.record(&Record::HardState(hard));
         }
 
-        // Hold messages until the term is durable. A sole voter becomes leader before then, and after a crash it could
-        // lead the same term again.
+        // Hold messages until the term is durable. A sole voter becomes leader before its term is durable, so after a
+        // crash it could lead the same term again.
         let mut held = ready.take_messages();
         if self.disk.vote_record <= self.disk.durable {
             self.send(&std::mem::take(&mut held));
@@ -82,7 +82,7 @@ impl RaftNode {
             snapshot = Some(new);
         }
 
-        // Write the entries after the snapshot, which is the order that replay needs.
+        // Write the snapshot first and then the entries, because replay needs them in that order.
         let entries = ready.take_entries();
         self.raw.mut_store().append(&entries);
         for entry in &entries {
@@ -105,8 +105,8 @@ impl RaftNode {
         let messages: Vec<PeerMessage> = held.iter().map(convert::message_from_crate).collect();
         let number = ready.number();
         self.raw.advance_append_async(ready);
-        // Messages without a record of their own also wait for all earlier records, because the ack for a retransmitted
-        // entry is true only once that entry is durable.
+        // Messages without a record of their own also wait for all earlier records, because a retransmitted entry may
+        // be acknowledged only once it is durable.
         let last = self.disk.next_record - 1;
         let mut waiting = InFlight { number: last, ready: number, messages, snapshot };
         if is_planted(Bug::VoteBeforeDurable) {
@@ -188,15 +188,15 @@ impl RaftNode {
         // A snapshot that is already on offer has the old membership, so a newly added member would reject it.
         self.raw.mut_store().offer(None);
         if self.raw.raft.state == StateRole::Leader && !self.members.is_voter(self.config.id) {
-            // This leader has lost its vote through a change that an earlier leader proposed. Step down, because a
+            // A membership change proposed by an earlier leader has made this leader a non-voter. Step down, because a
             // non-voter cannot remain leader.
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, raft::INVALID_ID);
         }
     }
 
-    /// Returns the committed entry's context if this process proposed it. Proposals from earlier terms at this index
-    /// are lost.
+    /// Returns the committed entry's context if this process proposed the entry. Any proposal made for this index in an
+    /// earlier term is lost.
     fn take_context(&mut self, index: u64, term: u64) -> Option<u64> {
         while self.proposals.front().is_some_and(|proposal| proposal.index <= index) {
             let Some(proposal) = self.proposals.pop_front() else { break };
@@ -209,8 +209,8 @@ impl RaftNode {
         None
     }
 
-    /// Reports proposals from earlier terms as lost if other entries have replaced them in the log. This relies on a
-    /// new leader having all committed entries.
+    /// Reports proposals from earlier terms as lost if other entries have replaced them in the log. This is correct
+    /// because a new leader has all committed entries.
     fn drop_overwritten(&mut self) {
         for proposal in std::mem::take(&mut self.proposals) {
             if self.term_at(proposal.index) == Some(proposal.term) {

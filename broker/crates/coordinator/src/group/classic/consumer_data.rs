@@ -1,4 +1,4 @@
-//! Decodes the opaque member data of groups with the `consumer` protocol type. No rebalance depends on the decoded
+//! Decodes the opaque member data in groups whose protocol type is `consumer`. No rebalance depends on the decoded
 //! data.
 //!
 //! All versions share the same prefix, and later fields are skipped. Numbers are big-endian, and strings have an i16

@@ -1,5 +1,5 @@
-//! Describes a classic group, in Kafka's terms for Kafka tools, and in Corelog's terms for the command line, health
-//! checks and console.
+//! Describes a classic group. Kafka tools get a description in Kafka's terms. The command line, the health checks and
+//! the console get one in Corelog's terms.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ impl Classic {
         &self.protocol_type
     }
 
-    /// The current generation, if its members have their assignments.
+    /// The current generation, if its members have received their assignments.
     pub fn stable_generation(&self) -> Option<i32> {
         (self.phase == Phase::Stable).then_some(self.generation)
     }
@@ -87,7 +87,7 @@ impl Classic {
     }
 
     /// Returns the group's state. A rebalance counts as stuck once it has lasted longer than the longest session
-    /// timeout, because a dead member cannot hold it up for that long.
+    /// timeout, because a dead member cannot delay a rebalance for that long.
     pub fn state(&self, cx: &Context<'_>) -> GroupState {
         let Some(since) = self.unstable_since else {
             return if self.has_members() { GroupState::Stable } else { GroupState::Empty };
@@ -181,7 +181,7 @@ impl Classic {
         ids
     }
 
-    /// The existing partitions that the leader has assigned, each with the id of its member.
+    /// The existing partitions that the group leader has assigned, each with its owner's member id.
     pub fn owners(&self, metadata: &State) -> BTreeMap<PartitionId, &Arc<str>> {
         let mut owners = BTreeMap::new();
         for (id, member) in &self.members {
@@ -212,8 +212,8 @@ impl Classic {
         self.owners = None;
     }
 
-    /// Returns a member's topics. Only its first protocol is read, because a member subscribes to the same topics in
-    /// all its protocols.
+    /// Returns a member's topics. Reads only the member's first protocol, because all of a member's protocols list the
+    /// same topics.
     fn topics_of<'a>(&self, member: &'a Member) -> Option<Vec<&'a str>> {
         let protocol =
             member.profile.protocols.first().filter(|_| self.protocol_type == CONSUMER)?;

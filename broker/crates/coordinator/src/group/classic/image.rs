@@ -1,8 +1,8 @@
 //! The durable state of a classic group. Its serialized state (`image` below) is written when a generation begins, when
-//! it gets its assignments, when a static member is replaced, and as part of a coordinator snapshot.
+//! the generation receives its assignments, when a static member is replaced, and as part of a coordinator snapshot.
 //!
 //! The serialized state may be far larger than a record, so it is split into consecutive parts and takes effect only
-//! with the last one. If only the first parts survive a crash, the previous state remains in effect.
+//! once the last part is written. If only the first parts survive a crash, the previous state remains in effect.
 //!
 //! ```text
 //! image:  crc32c u32 | format u8 = 1 | phase u8 | 0 u16 | protocol type, generation u32, protocol, leader,
@@ -21,14 +21,14 @@ use super::{Classic, ClassicHandler, Member, Phase};
 use crate::group::record::Record;
 
 const FORMAT: u8 = 1;
-/// Maximum size of one part of the serialized state. It leaves space for the record's other fields within the journal's
-/// record size limit.
+/// Maximum size of one part of the serialized state. This size leaves space for the record's other fields within the
+/// journal's record size limit.
 const PART_BYTES_MAX: usize = 12 << 10;
 
 /// One change to a classic group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClassicRecord {
-    /// The bytes starting at `position` of a serialized state whose total size is `image_bytes`.
+    /// One part of a serialized state. The part starts at `position`, and the whole state is `image_bytes` long.
     ImagePart { position: u32, image_bytes: u32, bytes: Box<[u8]> },
     /// This member was removed, so the remaining members must rejoin.
     MemberRemoved(Arc<str>),

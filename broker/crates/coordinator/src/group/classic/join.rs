@@ -98,7 +98,7 @@ impl ClassicHandler<'_> {
         self.park_join(caller, id, "a member has joined again")
     }
 
-    /// Handles the restart of a static member, which keeps its assignment while its previous id is fenced.
+    /// Handles the restart of a static member. The member keeps its assignment, and its previous id is fenced.
     fn replace(&mut self, caller: Caller, previous: &str, join: Join) -> JoinResult {
         self.check_room(Some(previous), &join.profile)?;
         let id: Arc<str> = join.member.into();
@@ -135,8 +135,8 @@ impl ClassicHandler<'_> {
         let generation = classic.generation;
         let parked = self.park_join(caller, &id, "a static member has restarted");
         if self.group.classic.generation == generation {
-            // Requests with the previous id now get a fencing error. Persist the replacement, so that the id stays
-            // fenced after a failover.
+            // Requests with the previous id now fail with a fencing error. Persist the replacement, so that the id
+            // stays fenced after a failover.
             self.write_image();
         }
         parked
@@ -149,7 +149,8 @@ impl ClassicHandler<'_> {
         Ok(None)
     }
 
-    /// Checks a new member profile against the limits. `replaced` is the member whose profile it replaces.
+    /// Checks a new member profile against the limits. `replaced` is the member whose current profile would be
+    /// replaced.
     fn check_room(
         &mut self,
         replaced: Option<&str>,

@@ -11,7 +11,7 @@
 //!   └─────────────── no member is left ───── Preparing ◀────────────────────────┘
 //! ```
 //!
-//! A join or sync request is parked while its response waits for other members.
+//! A join or sync request is parked until the other members have done their part.
 //!
 //! | To read about | see |
 //! | --- | --- |
@@ -47,8 +47,8 @@ use super::handler::GroupHandler;
 use super::state::Group;
 use super::{Context, Journal};
 
-/// Estimated heap bytes of a member and of a reserved id, including map nodes. The estimate for a member excludes its
-/// profile and assignment.
+/// The estimated heap usage per member and per reserved id, in bytes and including map nodes. The estimate for a member
+/// excludes its profile and assignment.
 const MEMBER_BYTES: usize = 768;
 const RESERVED_ID_BYTES: usize = 320;
 
@@ -64,9 +64,9 @@ pub struct Classic {
     leader: Arc<str>,
     phase: Phase,
     members: BTreeMap<Arc<str>, Member>,
-    /// Member ids that clients have been given but have not joined with yet, each with its expiry time.
+    /// Member ids that have been issued to clients but not yet used in a join, each with its expiry time.
     reserved_ids: BTreeMap<Arc<str>, Monotonic>,
-    /// The time at which the group stopped being stable or empty. `None` while the group is stable or empty.
+    /// The time at which the group left the stable or empty state. `None` while the group is in either state.
     unstable_since: Option<Monotonic>,
     /// A lower bound on all deadlines, or `None` if the group has none.
     deadline_min: Option<Monotonic>,
@@ -76,8 +76,8 @@ pub struct Classic {
     partial_image: Vec<u8>,
     /// Estimated heap usage of `members` in bytes, excluding their assignments.
     members_bytes: usize,
-    /// The size of the latest assignments. A rebalance drops the assignments but keeps this space reserved for the next
-    /// ones.
+    /// The size of the latest assignments. A rebalance drops the assignments but keeps this much memory reserved for
+    /// the next assignments.
     assignments_bytes: usize,
     /// A cache of each partition's owner, kept while a tool is paging through the group's offsets.
     owners: Option<Owners>,
@@ -96,9 +96,9 @@ enum Phase {
     Preparing {
         deadline: Monotonic,
     },
-    /// The rebalance timeout passed without any member joining, and only static members are left. Their sessions are no
-    /// longer renewed. Replay also uses this variant for any phase that waits for joins, because the other variants
-    /// need deadlines, which are not known during replay.
+    /// No member joined within the rebalance timeout, and only static members are left. Their sessions are no longer
+    /// renewed. Replay also uses this variant for any phase that waits for joins, because the other variants need
+    /// deadlines, which are not known during replay.
     Overdue,
     /// A generation has begun and is waiting for its leader's assignments.
     Completing,
@@ -126,7 +126,8 @@ enum Step {
     Working,
     /// The member's join request is parked until the current phase ends. The phase has its own deadline.
     Joining(Caller),
-    /// The member is removed unless it asks for its assignment in time, even if it sends heartbeats.
+    /// The member must ask for its assignment before the deadline. Otherwise it is removed, even if it sends
+    /// heartbeats.
     MustSync { deadline: Monotonic },
     /// The member's sync request is parked until the group leader sends the assignments or misses its deadline for
     /// doing so.
@@ -148,7 +149,7 @@ pub struct ClassicHandler<'a> {
 }
 
 impl Classic {
-    /// Whether the group's latest members were classic ones.
+    /// Whether the group's most recent members used the classic protocol.
     pub fn is_in_use(&self) -> bool {
         !self.protocol_type.is_empty()
     }
@@ -213,7 +214,7 @@ impl Classic {
         self.members.get_mut(id).expect("the request has found or added the member")
     }
 
-    /// Moves a member to its next step. Any request that it has parked fails with `error`.
+    /// Moves a member to its next step. If the member has a parked request, that request fails with `error`.
     fn set_step(&mut self, id: &str, step: Step, error: ClassicError) {
         let previous = std::mem::replace(&mut self.member(id).step, step);
         self.fail_parked(previous, error);
@@ -314,8 +315,8 @@ impl GroupHandler<'_> {
 }
 
 impl ClassicHandler<'_> {
-    /// Handles a request, and returns `None` if it is parked. For a parked request, `caller` gets exactly one
-    /// [`Answer`], which this same call may already have produced.
+    /// Handles a request, and returns `None` if it is parked. For a parked request, `caller` receives exactly one
+    /// [`Answer`]. That answer may already exist by the time this call returns.
     pub fn handle(&mut self, caller: Caller, request: ClassicRequest) -> Option<ClassicReply> {
         let result = match request {
             ClassicRequest::Heartbeat(membership) => {

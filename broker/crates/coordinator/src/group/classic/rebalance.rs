@@ -7,7 +7,7 @@
 //! | does not rejoin | after the rebalance timeout; a static member stays in the next generation |
 //! | does not ask for its assignment | after the rebalance timeout |
 //!
-//! A group's rebalance timeout is the longest of its members' timeouts.
+//! A group's rebalance timeout is the longest rebalance timeout among its members.
 
 use std::sync::Arc;
 
@@ -99,7 +99,8 @@ impl ClassicHandler<'_> {
         tracing::info!(group = &*self.group.name, member = &*id, reason, "removed a member");
         self.group.classic.fail_parked(member.step, ClassicError::UnknownMember);
         // Update the group's last-used time before journaling the removal. In the other order, a crash between the two
-        // records could leave an empty group with an old time, whose offsets would expire immediately.
+        // records could leave an empty group with an old last-used time, and the group's offsets would expire
+        // immediately.
         self.shared().mark_used();
         if !member.is_new {
             self.journal.push(&self.group.name, Record::Classic(ClassicRecord::MemberRemoved(id)));
@@ -107,8 +108,8 @@ impl ClassicHandler<'_> {
         self.begin_rebalance("a member was removed");
     }
 
-    /// Called when a member was added. If the group was empty, more members are probably starting, and one rebalance
-    /// should cover them all.
+    /// Called when a member was added. If the group was empty, more members are probably starting, so the group waits
+    /// in order to cover them all with one rebalance.
     pub(super) fn wait_for_more_members(&mut self) {
         let now = self.cx.now.monotonic;
         let delay = Nanos::from_millis(self.cx.settings.first_rebalance_delay_ms.into());
@@ -150,7 +151,8 @@ impl ClassicHandler<'_> {
             Phase::Empty | Phase::Completing | Phase::Stable => false,
             _ if classic.members.is_empty() => true,
             Phase::Gathering { until, .. } => until <= now,
-            // A client with a reserved id is about to join, and would immediately trigger another rebalance.
+            // Wait for clients with reserved ids, because they are about to join and would immediately trigger another
+            // rebalance.
             Phase::Preparing { deadline } => {
                 deadline <= now
                     || classic.reserved_ids.is_empty()
@@ -162,7 +164,7 @@ impl ClassicHandler<'_> {
             return;
         }
 
-        // A static member may be restarting, so only its session timeout removes it.
+        // A static member may be restarting, so it is removed only when its session times out.
         let is_late = |member: &Member| !member.has_joined() && member.profile.instance.is_none();
         for id in classic.ids_where(is_late) {
             self.remove(id, Removal::NotRejoined);
@@ -183,8 +185,8 @@ impl ClassicHandler<'_> {
         self.begin_generation();
     }
 
-    /// Begins the next generation. The responses wait until the group's state is committed, so no later coordinator can
-    /// reuse this generation for other members.
+    /// Begins the next generation. The responses are held until the group's state is committed, so no later coordinator
+    /// can reuse this generation for other members.
     fn begin_generation(&mut self) {
         let now = self.cx.now.monotonic;
         let classic = &mut self.group.classic;

@@ -59,8 +59,8 @@ impl ClassicHandler<'_> {
         if bytes > ASSIGNMENTS_BYTES_MAX {
             return Err(ClassicError::GroupFull);
         }
-        // A group whose members were admitted must be able to finish its rebalance, so small assignments skip the
-        // memory check.
+        // Once a group's members have been admitted, the group must be able to finish its rebalance, so small
+        // assignments are exempt from the memory check.
         let is_small = bytes <= self.group.classic.member_count() * SMALL_ASSIGNMENT_BYTES;
         let added_bytes = bytes.saturating_sub(self.group.classic.assignments_bytes);
         if !is_small && added_bytes > self.shared().room_for_members() {
@@ -69,7 +69,8 @@ impl ClassicHandler<'_> {
         Ok(())
     }
 
-    /// The responses wait until the group's state is committed, so every later coordinator has the same assignments.
+    /// The responses are held until the group's state is committed, so every later coordinator has the same
+    /// assignments.
     fn complete_generation(&mut self, assignments: Vec<MemberData>) {
         let classic = &mut self.group.classic;
         for MemberData { member, data } in assignments {
@@ -101,8 +102,8 @@ impl ClassicHandler<'_> {
         Ok(())
     }
 
-    /// Checks that a member may commit offsets. Any partition is allowed, because the coordinator cannot know the
-    /// owners. A member may still commit while the group waits for the member to rejoin.
+    /// Checks that a member may commit offsets. Any partition is allowed, because the coordinator cannot know which
+    /// member owns a partition. A member that has yet to rejoin during a rebalance may still commit.
     pub fn admit_commit(&mut self, membership: &Membership) -> Result<(), ClassicError> {
         let id = self.group.classic.check_membership(membership)?;
         if self.group.classic.phase == Phase::Completing {

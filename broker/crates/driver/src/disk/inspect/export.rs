@@ -24,8 +24,8 @@ pub struct ExportedRecord<'a> {
     pub record: Record<'a>,
 }
 
-/// Passes a topic's records to `write`, in offset order within each partition. Returns one sentence for each reason why
-/// records may be missing.
+/// Passes a topic's records to `write`, in offset order within each partition. Returns the reasons why records may be
+/// missing, one sentence per reason.
 ///
 /// # Errors
 /// If a directory is in use or cannot be read, the topic is unknown, or `write` fails.

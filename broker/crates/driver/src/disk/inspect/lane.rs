@@ -36,7 +36,7 @@ pub struct Segment {
     pub valid: Option<ValidSegment>,
 }
 
-/// A segment's header, and what the later segments say about its entries.
+/// A segment's header, together with what the later segments reveal about this segment's entries.
 #[derive(Clone, Copy, Debug)]
 pub struct ValidSegment {
     pub header: SegmentHeader,
@@ -57,7 +57,7 @@ pub struct StoredEntry {
 #[derive(Debug)]
 pub enum Condition {
     Intact,
-    /// The file is not part of the log. It is either a spare or one that the cleaner has replaced.
+    /// The file is not part of the log. It is either a spare file or a segment that the cleaner has replaced.
     Unused,
     /// The write starting at this position is incomplete, and nothing shows that it was ever durable. This is normal
     /// after a crash.
@@ -71,12 +71,11 @@ impl Segment {
         Self { path, file_bytes, live_bytes: 0, condition, valid: None }
     }
 
-    /// Reads the file, passes its intact entries to `visit`, and returns its write groups. `durable_end` is how far the
-    /// later segments prove the log to be durable.
+    /// Reads the file, passes its intact entries to `visit`, and returns its write groups. The later segments prove
+    /// that the log was durable up to `durable_end`.
     ///
-    /// A torn write group can contain old record values in place of its entries (I34). The entries of a write group
-    /// whose digest cannot be verified are therefore visited last, and only if the write group turns out to have been
-    /// durable.
+    /// A torn write group can contain old record values in place of its entries (I34). If a write group's digest cannot
+    /// be verified, its entries are therefore visited last, and only if the write group turns out to have been durable.
     pub fn scan(
         &self,
         header: &SegmentHeader,
@@ -276,7 +275,7 @@ impl Lane {
         }
     }
 
-    /// Checks that a segment's write groups are intact and contiguous, and that they reach the next segment.
+    /// Checks that a segment's write groups are intact and contiguous, and that they end where the next segment begins.
     fn check(&mut self, header: &SegmentHeader, write_groups: &[ScannedWriteGroup]) -> Condition {
         let attested = write_groups
             .iter()
@@ -286,9 +285,9 @@ impl Lane {
         let epochs = write_groups.iter().map(|write_group| Epoch(write_group.epoch_last));
         self.last_epoch = epochs.fold(self.last_epoch, Epoch::max);
         let Some(first) = write_groups.first() else {
-            // This segment is empty. If it was the first one after a startup, its header records where it begins, which
-            // shows whether entries are missing. For any other segment, checking the segment before it reveals the
-            // loss.
+            // This segment is empty. If it was the first one after a startup, its header records where it begins, and
+            // that position shows whether entries are missing. Otherwise, any loss is detected when the preceding
+            // segment is checked.
             let begin = header
                 .supersedes
                 .filter(|begin| *begin < self.first_lsn.unwrap_or(self.durable_end));

@@ -25,7 +25,7 @@ use super::{identity, recover};
 use crate::StartError;
 use crate::process::start;
 
-/// Segments and topics of a broker's data directories. `Display` gives the report.
+/// Segments and topics of a broker's data directories. `Display` formats the report.
 #[derive(Debug, Default)]
 pub struct Inspection {
     segments: Vec<Segment>,
@@ -33,11 +33,11 @@ pub struct Inspection {
     metadata: State,
     /// The lanes that have files.
     lanes: BTreeMap<LaneId, FoundLane>,
-    /// The directories with the files of replicas that the metadata places elsewhere.
+    /// The directories that still hold a replica's files although the metadata places that replica elsewhere.
     leftovers: BTreeMap<LaneId, DirectoryId>,
     /// The highest partition id that any lane knows.
     last_partition: Option<PartitionId>,
-    /// Prevents brokers from using the directories.
+    /// The locks that prevent brokers from using the directories.
     #[allow(dead_code, reason = "held, not read")]
     locks: Vec<fs::File>,
 }
@@ -106,7 +106,8 @@ impl Inspection {
                 let reason = "the file is missing or unreadable, so lost segments may go unnoticed";
                 inspection.add_damaged(manifest_path(&files), Condition::Damaged(reason.into()));
             }
-            // Skip the check for a single-replica lane, because it does not use its vote file even if it has one.
+            // Skip the check for a single-replica lane, because such a lane does not use its vote file even if the file
+            // exists.
             if inspection.metadata.lane(id).is_none_or(LaneRecord::is_replicated) {
                 inspection.check_vote(&files, &manifest, &lane);
             }
@@ -165,7 +166,7 @@ impl Inspection {
         &self.metadata
     }
 
-    /// The directory that still has the files of a former replica of this lane.
+    /// The directory that still holds files from a former replica of this lane.
     pub(crate) fn leftover(&self, lane: LaneId) -> Option<DirectoryId> {
         self.leftovers.get(&lane).copied()
     }
@@ -202,7 +203,7 @@ impl Inspection {
             Err(_) => return self.add_damaged(path, Condition::lost(LossKind::Missing)),
             Ok(bytes) => VoteRecord::decode(files.lane, files.identity.incarnation, &bytes),
         };
-        // The accepted epoch may have been in the header of a lost segment.
+        // The accepted epoch may have been recorded in the header of a lost segment.
         let has_lost_segments = lane.segments.iter().any(Segment::is_damaged);
         let is_current = |record: VoteRecord| {
             record.vote.promised >= manifest.promised.max(lane.accepted)
@@ -231,7 +232,7 @@ fn read_manifest(files: &LaneFiles<'_>) -> Option<Manifest> {
     Manifest::decode(files.lane, files.identity.incarnation, &block)
 }
 
-/// The lanes that have left a folder, a manifest or a vote in a data directory.
+/// The lanes that have a folder, a manifest or a vote file in a data directory.
 fn lanes_in(directory: &Path) -> Result<BTreeSet<LaneId>, StartError> {
     let mut lanes = BTreeSet::new();
     let folders = identity::FOLDERS.map(|name| directory.join(name));

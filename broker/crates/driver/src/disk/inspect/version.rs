@@ -16,8 +16,8 @@ use crate::config::ConfigError;
 use crate::disk::directories::{self, Listed};
 use crate::disk::recover;
 
-/// Checks the locked directories of one broker. The check passes if the metadata is missing or unreadable, because
-/// later steps report or repair it.
+/// Checks the locked directories of one broker. Missing or unreadable metadata passes the check, because later steps
+/// report or repair that problem.
 pub(crate) fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Result<(), StartError> {
     let Some((path, state)) = find_metadata(paths)? else { return Ok(()) };
 
@@ -35,7 +35,8 @@ pub(crate) fn check_cluster_version(paths: &[PathBuf], has_pools: bool) -> Resul
     Ok(())
 }
 
-/// Refuses to abandon lost files while the bucket has a restore point, which may contain their records.
+/// Refuses to abandon lost files while the bucket has a restore point, because the restore point may contain their
+/// records.
 pub(crate) fn check_no_restore_point(paths: &[PathBuf]) -> Result<(), StartError> {
     let found = find_metadata(paths)?;
     let record = found.as_ref().and_then(|(_, state)| state.bucket());
@@ -62,8 +63,8 @@ fn find_metadata(paths: &[PathBuf]) -> Result<Option<(PathBuf, State)>, StartErr
     }))
 }
 
-/// Reads the metadata, including commands that are not known to be committed, because the last of those commands may be
-/// the cluster upgrade.
+/// Reads the metadata. Commands that are not known to be committed are included, because the last of them may be the
+/// cluster upgrade.
 fn read_metadata(files: &LaneFiles<'_>) -> Option<State> {
     if let Some(recovered) = recover::read_any_metadata(files.directory).ok()? {
         return Some(recovered);

@@ -1,5 +1,5 @@
-//! Prepares the surviving lanes for the old cluster's clients in the same way as a restore: it adds offset jumps,
-//! fences producers, and removes group members. See the `restore` crate for the reasons.
+//! Prepares the surviving lanes for the old cluster's clients. Like a restore, this module adds offset jumps, fences
+//! producers, and removes group members. See the `restore` crate for the reasons.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ struct LocalLane {
 /// Appends the offset jumps and the journal changes to the lanes on this host.
 ///
 /// Rerunning this only adds more offset jumps. The ends of lanes on other hosts are unknown, so a group's offsets in
-/// those lanes are left alone. If such an offset is beyond the end, it falls within the offset jump.
+/// those lanes are left alone. If such an offset is beyond the end of its partition, it falls within the offset jump.
 pub(super) fn mend(
     survivors: &Survivors,
     plan: &Plan,

@@ -1,5 +1,5 @@
 //! Runs one lane's log without a broker, using blocking file I/O. The log recovers and appends just as a single-replica
-//! lane does at startup, so recovery needs no second writer for the log format.
+//! lane does at startup, so `corelogd recover` does not need its own code for writing the log format.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::{self, File};
@@ -24,8 +24,8 @@ use crate::broker::random_u128;
 use crate::disk::identity;
 
 const READ_BYTES: u32 = 1 << 20;
-/// How long the log may wait with no request outstanding before it is considered stuck. The log's clock advances only
-/// during such waits.
+/// If the log waits this long with no request outstanding, it is considered stuck. The log's clock advances only during
+/// such waits.
 const WAIT_MAX: Nanos = Nanos::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub struct OfflineLog {
 }
 
 impl OfflineLog {
-    /// Recovers the log. No records are removed while it is open.
+    /// Recovers the log. No records are removed while the log is open.
     pub fn open(directory: &Path, config: LogConfig, wall: Wall) -> Result<Self, OfflineError> {
         let mut own = Self {
             log: Log::new(
@@ -71,13 +71,13 @@ impl OfflineLog {
         Ok(own)
     }
 
-    /// Adds the partition if the log lacks it. Returns `None` if the log knows that it was deleted.
+    /// Adds the partition if the log lacks it. Returns `None` if the log knows that the partition was deleted.
     pub fn open_partition(&mut self, partition: PartitionId) -> Option<PartitionBounds> {
         self.log.open_partition(partition, Retention::default());
         self.log.partition(partition)
     }
 
-    /// Visits the intact batches of a partition that has no batches in the bucket.
+    /// Visits a partition's intact batches. The partition must have no batches in the bucket.
     pub fn replay(
         &mut self,
         partition: PartitionId,
@@ -216,7 +216,7 @@ impl OfflineLog {
             DiskRequest::Create { file, path: disk_path, bytes } => {
                 let path = directory.join(&*disk_path.relative);
                 let mut created = options.create_new(true).open(&path)?;
-                // The broker may reuse the file, and relies on its space being allocated.
+                // The broker may reuse the file, and assumes that the file's space is already allocated.
                 io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut created)?;
                 files.insert(file, (created, path));
             }

@@ -1,8 +1,8 @@
-//! Plans the new cluster from a set of surveys. The plan depends on nothing else, so every host computes the same one.
+//! Plans the new cluster from a set of surveys. The plan depends on nothing else, so every host computes the same plan.
 //!
-//! The newest metadata is kept. Each lane stays on the survivor with the most up-to-date intact log, by Raft's
-//! comparison rule, and that log contains every committed entry of the other intact logs. A damaged log is kept only if
-//! no intact log exists.
+//! The newest metadata is kept. Each lane stays on the survivor whose intact log is the most up to date according to
+//! Raft's comparison rule. That log contains every committed entry from the other intact logs. A damaged log is kept
+//! only if no intact log exists.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -25,8 +25,8 @@ pub(super) struct Plan {
     /// The placement of each lane, in lane order.
     choices: Vec<Choice>,
     metadata: State,
-    /// The first partition id that no survivor's metadata knows. The lanes may still contain partitions with this id or
-    /// higher.
+    /// The first partition id that is unknown to the metadata of all survivors. The lanes may still contain partitions
+    /// with this id or higher.
     known_partition_end: PartitionId,
 }
 
@@ -101,7 +101,7 @@ impl Plan {
         self.choices.iter().any(|choice| choice.lane == lane && choice.copy.is_none())
     }
 
-    /// One line for each lane whose chosen replica lacks entries that a restore point has.
+    /// Returns one line for each lane in which the restore point has entries that the chosen replica lacks.
     pub fn shortfalls(&self, point: &NewestPoint) -> Vec<String> {
         let mut lines = Vec::new();
         if self.known_partition_end < point.next_partition {
@@ -243,7 +243,8 @@ mod tests {
 
     use super::*;
 
-    /// A survivor of a cluster with four lanes. `logs` has the lane, epoch and end of each of its replicas.
+    /// A survivor of a cluster with four lanes. `logs` lists the lane, epoch and log end for each of the survivor's
+    /// replicas.
     fn survey(number: u32, logs: &[(u32, u64, u64)]) -> Survey {
         let mut metadata = State::default();
         metadata.apply(&boot_command(&[&BrokerRecord::for_test(BrokerId(1), 1)], 4, 1));
@@ -273,7 +274,7 @@ mod tests {
 
     #[test]
     fn each_lane_keeps_its_newest_log_and_a_missing_one_is_reported() {
-        // Broker 2 has a longer log in lane 1, but its extra entries are from an epoch that ended without them.
+        // Broker 2 has a longer log in lane 1, but its extra entries are from an older epoch and were never committed.
         let second = survey(2, &[(1, 3, 90), (2, 3, 10)]);
         let mut fifth = survey(5, &[(1, 4, 50), (2, 3, 9), (3, 1, 1)]);
         fifth.metadata.apply(&Command::Upgrade { version: 2 });

@@ -1,5 +1,5 @@
-//! A survey summarizes what one surviving broker has. It is small, so it can be copied between hosts instead of the
-//! data.
+//! A survey summarizes the data that one surviving broker holds. The survey is small, so it can be copied between hosts
+//! instead of the data.
 
 use std::path::Path;
 use std::{fs, io};
@@ -14,13 +14,13 @@ use crate::process::start_error::StartError;
 
 const FORMAT: u8 = 1;
 
-/// The metadata of one survivor, and the ends of its logs.
+/// One survivor's metadata, together with the positions at which its logs end.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Survey {
     /// A random number. The new cluster's id is the sum of all nonces, so hosts agree on the id only if they have the
     /// same surveys.
     pub(super) nonce: u128,
-    /// The old cluster's id, and the survivor's number in it.
+    /// The old cluster's id, and the survivor's broker number in that cluster.
     pub(super) cluster: u128,
     pub(super) number: BrokerId,
     pub(super) incarnation: Incarnation,
@@ -64,7 +64,7 @@ impl Survey {
             .map_err(|error| StartError::directory(path, "write the survey", error))
     }
 
-    /// True if both surveys have found the same files.
+    /// True if both surveys describe the same files.
     pub(super) fn has_same_findings(&self, other: &Self) -> bool {
         Self { nonce: other.nonce, ..self.clone() }.encode() == other.encode()
     }

@@ -18,7 +18,7 @@ use crate::disk::identity::{
 use crate::disk::inspect::{Inspection, check_cluster_version};
 use crate::process::start_error::StartError;
 
-/// Stopped brokers on this host. Holds the locks of their directories. `Display` lists their topics.
+/// Stopped brokers on this host. This value holds the locks on their directories. `Display` lists their topics.
 #[derive(Debug)]
 pub struct Survivors(Vec<Survivor>);
 
@@ -38,8 +38,8 @@ impl Survivors {
     /// Reads all files in the directories, which may belong to several brokers. Changes nothing.
     ///
     /// # Errors
-    /// If a directory is in use or a broker has no metadata. Also if one of a broker's directories is missing from the
-    /// list, unless `accepts_lost_files` is set.
+    /// If a directory is in use or a broker has no metadata. Unless `accepts_lost_files` is set, it is also an error to
+    /// leave one of a broker's directories out of the list.
     pub fn read(paths: &[PathBuf], accepts_lost_files: bool) -> Result<Self, StartError> {
         let mut brokers: Vec<(Option<u128>, Vec<PathBuf>)> = Vec::new();
         for path in paths {
@@ -99,8 +99,8 @@ impl Survivors {
         self.0.iter().find(|survivor| survivor.survey.incarnation == survey.incarnation)
     }
 
-    /// Replaces each survivor's survey with the equivalent one that all hosts share, because the new cluster's id is
-    /// derived from the shared survey's nonce.
+    /// Replaces each survivor's survey with the equivalent survey that all hosts share. This is necessary because the
+    /// new cluster's id is derived from the nonces in the shared surveys.
     pub(super) fn adopt(&mut self, surveys: &[Survey]) -> Result<(), StartError> {
         for survivor in &mut self.0 {
             let own = surveys.iter().find(|survey| survey.has_same_findings(&survivor.survey));
@@ -162,8 +162,8 @@ impl Survivor {
         }
         identity.in_use = named;
 
-        // An earlier run may have replaced the metadata and appended to the lanes. Reusing the survey that the earlier
-        // run stored keeps the plan the same.
+        // An earlier run may have replaced the metadata and appended to the lanes. Reuse the survey that it stored, so
+        // that the plan stays the same.
         let mut survey = survey_of(&identity, &inspection);
         let stored = holder.join(SURVEY_FILE);
         if is_pending(&holder) && stored.exists() {

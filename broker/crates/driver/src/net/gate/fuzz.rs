@@ -18,8 +18,8 @@ use crate::net::accept::Protocol;
 use crate::net::connections::{Connection, Received, Stream};
 use crate::net::tls::CIPHERTEXT_BYTES;
 
-// These flags are the bits of an input's first byte. The second byte is the size of the pieces in which the rest of the
-// input is sent.
+// These flags are the bits of an input's first byte. The rest of the input is sent in pieces, and the second byte sets
+// their size.
 const KAFKA: u8 = 1;
 const ALLOWS_PLAINTEXT: u8 = 2;
 /// The peer completes a real handshake and encrypts each piece, because no fuzzer could get that far by guessing.
@@ -87,7 +87,7 @@ pub fn run(input: &[u8]) -> Option<Vec<u8>> {
 
 fn new_session() -> ClientConnection {
     let (config, _) = KEYRING.link_config(BrokerId(1));
-    // Both ports have the cluster's name in their certificate.
+    // The certificates for both ports contain the cluster's name.
     let name = KEYRING.key().server_name().to_owned().try_into().expect("a name");
     ClientConnection::new(config, name).expect("a session")
 }

@@ -43,7 +43,8 @@ const READ_BYTES: usize = 4 << 10;
 const NEEDS_PROFILE: &str = "this broker requires TLS and a login: set CORELOG_PROFILE to a profile, \
     such as admin.profile from `corelogd init`, or one from `corelog user add`";
 
-/// The reason logged for a Kafka client that connects without TLS. The Kafka protocol has no way to tell the client.
+/// The reason that is logged when a Kafka client connects without TLS. The Kafka protocol has no way to report this
+/// reason to the client.
 const KAFKA_NEEDS_TLS: &str = "a Kafka client has connected without TLS: give it the settings from \
     `corelog user add --format librdkafka` or `--format java`";
 
@@ -74,7 +75,7 @@ pub struct Admitted {
     pub shard: Option<ShardId>,
 }
 
-/// A socket, with the input that was read but not processed yet.
+/// A socket, together with the input that has been read from it but not processed yet.
 #[derive(Debug)]
 struct Wire {
     socket: OwnedFd,
@@ -115,7 +116,8 @@ impl Wire {
         }
     }
 
-    /// Sends the pending output of `session`, and then lets it process one record. If that fails, sends the TLS alert.
+    /// Sends the pending output of `session`, and then passes one record to the session. If that fails, sends the TLS
+    /// alert.
     fn exchange(&mut self, session: &mut Session) -> io::Result<()> {
         self.send(session)?;
         let result = self.next_record(|record| process_record(session, record).map(drop));
@@ -148,7 +150,7 @@ impl Wire {
     }
 }
 
-/// A TLS session, and the keyring version read just before the session was configured.
+/// A TLS session, together with the keyring version that was current just before the session was configured.
 #[derive(Debug)]
 struct Secured {
     session: Session,
@@ -226,8 +228,8 @@ impl Inbound {
         }
     }
 
-    /// Distinguishes TLS from plaintext. Neither a preamble nor a Kafka request of an allowed size starts like a TLS
-    /// handshake.
+    /// Distinguishes TLS from plaintext. The first byte is enough, because a TLS handshake starts differently from a
+    /// preamble and from any Kafka request of an allowed size.
     fn read_first_byte(&mut self) -> io::Result<()> {
         let mut first = [0];
         // Only peek, because the shard reads a plaintext Kafka connection from its first byte.
@@ -264,8 +266,8 @@ impl Inbound {
         Ok(())
     }
 
-    /// Reads one record of the ClientHello. The protocols that the ClientHello offers determine which certificate we
-    /// present and which CA verifies the peer's certificate.
+    /// Reads one record of the ClientHello. The ClientHello lists the protocols that the peer offers. They determine
+    /// which certificate we present and which CA verifies the peer's certificate.
     fn read_client_hello(&mut self, keyring: &Keyring) -> io::Result<()> {
         let State::ClientHello(acceptor) = &mut self.state else { return Ok(()) };
         self.wire.next_record(|mut record| {
@@ -361,7 +363,7 @@ impl Inbound {
 
 /// Returns the shard that a preamble names, or `None` if `bytes` is only the start of a preamble.
 fn named_shard(bytes: &[u8]) -> io::Result<Option<ShardId>> {
-    // A wrong first byte identifies another protocol, which may never send 16 bytes.
+    // A wrong first byte indicates another protocol, whose client may never send 16 bytes.
     if !PREAMBLE_MAGIC.starts_with(&bytes[..bytes.len().min(PREAMBLE_MAGIC.len())]) {
         return Err(io::Error::other(PreambleError::Magic));
     }

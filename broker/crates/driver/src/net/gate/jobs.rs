@@ -1,5 +1,5 @@
-//! Manages the gate's jobs: their count and time limits, their socket events, and delivering their results to the
-//! shards.
+//! Manages the gate's jobs: limits their number and duration, handles their socket events, and delivers their results
+//! to the shards.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,10 +32,10 @@ use crate::net::dial_queue::Dial;
 /// How often the gate times out jobs, checks for keyring changes, and reports its rejections to the counters.
 const TICK: Duration = Duration::from_millis(250);
 
-/// Timeout for dialing a broker and for verifying a login. It is short because neither waits for a slow client.
+/// Timeout for dialing a broker and for verifying a login. It is short because neither job waits for a slow client.
 const DIAL_AND_VERIFY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The epoll data of the inbox's eventfd. No job gets this number.
+/// The epoll data of the inbox's eventfd. This number is never assigned to a job.
 const WAKE: u64 = u64::MAX;
 
 const EVENTS_MAX: usize = 256;
@@ -64,7 +64,7 @@ impl Work {
     }
 }
 
-/// All unfinished jobs. Each job ends with exactly one result for its shard, except for a rejected connection.
+/// All unfinished jobs. Each job sends exactly one result to its shard, unless the job rejects a connection.
 pub struct Jobs {
     config: GateConfig,
     keyring: Arc<Keyring>,
@@ -163,14 +163,14 @@ impl Jobs {
         self.by_source.remove(job.source, number);
         self.turns.remove(job.source, number);
         if let Some(socket) = job.work.socket() {
-            // A socket that is handed to a shard would otherwise keep waking the gate forever.
+            // Remove the socket from epoll. Otherwise it would keep waking the gate forever after it has been handed to
+            // a shard.
             _ = epoll::delete(&self.epoll, socket);
         }
         Some(job)
     }
 
-    /// Queues the jobs whose sockets have an event, and times out those that are overdue. Sleeps only if no job can
-    /// run.
+    /// Queues the jobs whose sockets have an event, and times out overdue jobs. Sleeps only if no job can run.
     pub fn wait(&mut self) -> io::Result<()> {
         let now = Instant::now();
         if now >= self.next_tick {
@@ -214,8 +214,8 @@ impl Jobs {
             self.shards[0].send(Command::Rejected(std::mem::take(&mut self.rejections)));
         }
         // Tell the shards to recheck their connections if the trusted certificates have changed. No connection is
-        // missed, because every connection admitted under the older version is ahead of this command in the shard's
-        // queue.
+        // missed, because the shard's queue delivers this command after all connections that were admitted under the
+        // older version.
         let version = self.keyring.trust_versions();
         if std::mem::replace(&mut self.trust_versions, version) != version {
             for shard in &self.shards {
@@ -281,7 +281,7 @@ impl Jobs {
         if matches!(admitted.transport, Transport::ClusterKey(KeyHolder::Broker(_))) {
             self.turns.add_broker_host(peer.ip());
         }
-        // A client may send `ShardId::ANY`, or a shard number from when the broker had more shards.
+        // A client may send `ShardId::ANY`, or a shard number that dates from a time when the broker had more shards.
         let named = admitted.shard.and_then(|shard| self.shards.get(usize::from(shard.0)));
         let Admitted { stream, protocol, transport, .. } = admitted;
         let command = Command::Admit { stream, protocol, peer, transport, handshake };

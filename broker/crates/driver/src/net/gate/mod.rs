@@ -1,17 +1,17 @@
 //! The gate is the handshake thread of a broker with a cluster key. It does all the expensive work for unauthenticated
 //! peers.
 //!
-//! A TLS handshake takes 0.2 ms or more, and a password hash several milliseconds. On a shard, a flood of them would
-//! stall all requests.
+//! A TLS handshake takes 0.2 ms or more, and a password hash takes several milliseconds. If a shard did this work, a
+//! flood of connections would stall all its requests.
 //!
 //! ```text
 //! accept ── socket, unread ──▶ ┌──────┐ ── Command::Admit ────▶ the shard that the preamble names
 //! dial ── connected socket ──▶ │ gate │ ── Command::Dialed ───▶ the shard that has dialed
 //! Effect::Verify ────────────▶ └──────┘ ── Command::Verified ─▶ the shard that has asked
 //! ```
-//! Each of these three is a job. `jobs` holds and bounds them, `turns` schedules them, and `pace` limits their CPU
-//! time. `handshake` is the state of one connection, and `passwords` caches verified passwords. The gate never decides
-//! who may do what: it only reports what was proved.
+//! Each of these three is a job. `jobs` holds the jobs and limits their number, `turns` schedules them, and `pace`
+//! limits their CPU time. `handshake` is the state of one connection, and `passwords` caches verified passwords. The
+//! gate never decides who may do what: it only reports what was proved.
 
 pub mod fuzz;
 mod handshake;
@@ -46,16 +46,16 @@ use crate::config::Config;
 use crate::executor::command::ShardHandle;
 use crate::process::periodic_thread::wait_finished;
 
-/// The most concurrent jobs. Each holds a descriptor and at most 32 KiB of input.
+/// The maximum number of concurrent jobs. Each job holds a descriptor and at most 32 KiB of input.
 pub const JOBS_MAX: usize = 1024;
 
-/// The most accepted sockets queued for the gate. Any more connections wait in the kernel.
+/// The maximum number of accepted sockets that may be queued for the gate. Additional connections wait in the kernel.
 const ARRIVALS_MAX: usize = 64;
 
 /// Settings of the gate.
 #[derive(Clone, Copy, Debug)]
 pub struct GateConfig {
-    /// The most concurrent jobs. This is [`JOBS_MAX`], or less on a host with few descriptors.
+    /// The maximum number of concurrent jobs. This is [`JOBS_MAX`], or less on a host with few descriptors.
     pub jobs_max: usize,
     /// The handshake timeout for an accepted connection.
     pub time_max: Duration,
@@ -168,7 +168,7 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Starts the thread. `shards` has the recipients of the results, indexed by shard number.
+    /// Starts the thread. `shards` lists the recipients of the results, indexed by shard number.
     pub fn start(
         config: GateConfig,
         keyring: Arc<Keyring>,

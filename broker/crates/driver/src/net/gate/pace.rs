@@ -8,10 +8,11 @@ use crate::executor::core_sampler::cpu_time_ns;
 /// Throttled work may use 1/N of a core, where N is this value.
 const SHARE: u32 = 4;
 
-/// The CPU time that may be used in a burst after an idle period, enough to set up the links of a starting broker.
+/// The CPU time that may be used in a burst after an idle period. It is enough for a starting broker to set up its
+/// links.
 const BURST: Duration = Duration::from_millis(50);
 
-/// A token bucket of CPU time that allows a quarter of a core. Several threads may share one.
+/// A token bucket that limits CPU usage to a quarter of a core. Several threads may share one bucket.
 #[derive(Debug)]
 pub struct Pace {
     /// The time by which the token bucket will have earned back the CPU time of all work so far.
@@ -26,7 +27,7 @@ impl Default for Pace {
 
 impl Pace {
     /// Runs `work` and charges the CPU time that it uses. Before running `work`, the thread sleeps if its CPU share is
-    /// used up, and otherwise yields to any shard on the same core.
+    /// used up. Otherwise it yields to any shard on the same core.
     pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         match self.pause(Instant::now()) {
             Duration::ZERO => std::thread::yield_now(),

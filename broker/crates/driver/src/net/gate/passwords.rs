@@ -10,7 +10,7 @@ use corelog_protocol::secret::{ExposeSecret, Secret};
 /// The most passwords that are cached. At the limit, a new password replaces the oldest.
 const PASSWORDS_MAX: usize = 4_096;
 
-/// A keyed hash of a password and of the verifier that it matches.
+/// A keyed hash that covers both a password and the verifier that the password matches.
 type Fingerprint = [u8; 32];
 
 /// A cache of successful password checks. Entries never go stale, because each check supplies the user's current

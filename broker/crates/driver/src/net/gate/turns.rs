@@ -9,9 +9,9 @@ use corelog_api::address::Network;
 /// The most broker hosts that are remembered. At the limit, a new host replaces a known one.
 const BROKER_HOSTS_MAX: usize = 1024;
 
-/// When the gate is full, it drops a job from the address that has the most jobs. That comparison ignores this many
-/// jobs from each broker's host. A broker opens many links at once, so it would otherwise lose its jobs during a flood
-/// from many addresses.
+/// When the gate is full, it drops a job from the address that has the most jobs. For a broker's host, this many jobs
+/// are left out of the count. A broker opens many links at once, so the gate would otherwise drop the broker's jobs
+/// during a flood from many addresses.
 const BROKER_ITEMS_FREE: usize = 128;
 
 /// The party that work is accounted to.
@@ -29,7 +29,7 @@ impl Source {
     }
 }
 
-/// Numbered items by their source. Lower numbers are older.
+/// Numbered items, grouped by their source. Items with lower numbers are older.
 #[derive(Debug, Default)]
 pub struct BySource(BTreeMap<Source, BTreeSet<u64>>);
 

@@ -1,8 +1,8 @@
 //! ShareFetch and ShareAcknowledge. Both are translated into queue fetches, which acknowledge and lease in one commit.
 //!
 //! A request runs as a series of sub-fetches, the first of which carries the acknowledgments. Each sub-fetch leases
-//! from a few partitions that may have records. The response is sent after the first sub-fetch that returns records,
-//! and until then the request waits on the session's watches.
+//! from a few partitions that may have records. The response is sent as soon as a sub-fetch returns records. Until
+//! then, the request waits on the session's watches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -73,8 +73,8 @@ struct SessionRequest<'a> {
     /// Unsent acknowledgments, split into parts that each fit in one fetch.
     acks: BTreeMap<PartitionId, Vec<Vec<QueueAck>>>,
     answers: BTreeMap<TopicPartition, PartitionResponse>,
-    /// Whether a partition could not be served right now. If so, an empty response is delayed, because the client would
-    /// retry immediately.
+    /// Whether any partition is temporarily unavailable. If so, an empty response is delayed, because the client would
+    /// otherwise retry immediately.
     is_held_up: bool,
 }
 
@@ -462,7 +462,7 @@ impl<'a> SessionRequest<'a> {
             }
         };
 
-        // Asking a stuck partition again within this request would only spin.
+        // Asking a stuck partition again within this request would only cause a busy loop.
         let was_leasable = is_stuck && self.leasable.remove(&fetch.partition);
         self.is_held_up |= was_leasable;
         let has_records = result.as_ref().is_ok_and(|reply| !reply.records.is_empty());

@@ -324,8 +324,8 @@ async fn delete_queues(broker: &Broker, group: &str, topic: &Topic) -> Result<()
     let mut deletions = topic.partitions().map(|(partition, _)| {
         QueueRequest::Delete(QueueDelete { partition, queue: group.into(), forget: true })
     });
-    // Delete partition 0's queue first. As long as that queue exists, a worker that finds another partition's queue
-    // missing would recreate it at the beginning of that partition.
+    // Delete partition 0's queue first. As long as that queue exists, a worker that finds no queue in another partition
+    // would recreate the queue there, starting at the beginning of the partition.
     ask_queue(broker, deletions.next().ok_or(WRONG_REPLY)?).await?;
     ask_queues(broker, deletions).await.into_iter().try_for_each(|result| result.map(drop))?;
     ask_for_topics(broker, group, ShareRequest::RemoveTopics(vec![topic.id])).await?;

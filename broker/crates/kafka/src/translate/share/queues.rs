@@ -79,8 +79,8 @@ pub async fn ensure_queues(
     let metadata = live.view.state();
     let topic = metadata.topic_with_id(topic.id).map_or(topic, |topic| topic);
 
-    // Check the permission before creating any queue. Only partition 0 would return a non-retriable error, and its
-    // queue is created last.
+    // Check the permission before creating any queue. Otherwise the denial would come too late: only partition 0
+    // returns a non-retriable error, and its queue is created last.
     if topic.settings.cleanup.policy == CleanupPolicy::Queue {
         broker.require_topic(Operation::Delete, &topic.name).or(Err(QUEUE_CREATION_DENIED))?;
     }

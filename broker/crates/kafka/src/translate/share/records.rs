@@ -8,7 +8,8 @@ use crate::message::{AcknowledgementBatch, AcquiredRecords};
 
 /// The acknowledgment type for an offset without a record. The broker never leases such an offset.
 const GAP: i8 = 0;
-/// Maximum number of offsets per partition that a request may acknowledge, which is as many as a queue can lease.
+/// Maximum number of offsets per partition that a request may acknowledge. It equals the number of records that a queue
+/// can lease.
 const OFFSETS_MAX: i64 = 100_000;
 /// The reason recorded for a rejected record, because Kafka's clients do not supply one.
 const REJECTION_REASON: &str = "rejected by a member of the share group";

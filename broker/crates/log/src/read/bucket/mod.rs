@@ -18,7 +18,7 @@ use super::ReadContext;
 use crate::state::tail::Tail;
 use crate::step::{Common, LogConfig, LogEvent, Requester};
 
-/// How long a failed read is reported, and how long an unused index stays cached.
+/// How long a read failure continues to be reported, and how long an unused index stays cached.
 const READ_MEMORY: Nanos = Nanos::from_secs(60);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,7 +60,7 @@ impl RecentFailure {
 pub struct BucketReads {
     read_ahead: ReadAheadCache,
     searches: Searches,
-    /// The index used by the last read, with the time of that read. It holds the cached tables and pages.
+    /// The index used by the last read, with the time of that read. The index holds the cached tables and pages.
     index: Option<(Index, Monotonic)>,
     recent: RecentFailure,
 }

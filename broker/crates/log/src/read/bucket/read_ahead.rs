@@ -6,8 +6,8 @@
 //! consumer whose fetches never wait makes progress. For a sequential reader, the next chunk is loaded in advance, and
 //! each load is twice as large as the previous one.
 //!
-//! A chunk is kept until it has been read or its memory is needed. Only a load for a reader that has no batches at all
-//! may evict other chunks. All other loads are optional, and are abandoned if memory is short.
+//! A chunk is kept until it has been read or its memory is needed. A load may evict other chunks only if its reader has
+//! no batches at all. All other loads are optional, and are abandoned if memory is short.
 //!
 //! Every bucket failure is reported as [`Read::Failed`], which readers retry. Offsets are reported as lost only if an
 //! intact catalog or an operator says so.
@@ -38,13 +38,13 @@ const LOAD_PACKS_MAX: usize = 16;
 const LOST_EXTENTS_MAX: usize = 1_024;
 /// Maximum number of concurrent loads per lane. Loads for adjacent partitions share their requests.
 const LOADS_MAX: usize = 256;
-/// For each fetch and lane, loads are required for up to this many partitions. The loads for the remaining partitions
+/// The number of partitions, per fetch and lane, whose loads count as required. The loads for the remaining partitions
 /// are optional.
 const REQUIRED_PARTITIONS: usize = 2;
 /// How long a chunk is kept after it has been fully read, since a queue or a second consumer may read it again.
 const FINISHED_LIFETIME: Nanos = Nanos::from_secs(1);
-/// How long after its last use a chunk is safe from eviction by a load that is waiting for memory. A chunk that has
-/// been read to the end gets the shorter time.
+/// How long a chunk stays protected after its last use. Until then, a load that is waiting for memory cannot evict it.
+/// The shorter time applies to a chunk that has been read to the end.
 const UNFINISHED_GRACE: Nanos = Nanos::from_secs(1);
 const FINISHED_GRACE: Nanos = Nanos::from_millis(100);
 /// If a chunk was evicted unread and has been loaded again, it may be protected from eviction for this long.
@@ -53,7 +53,7 @@ const SPARED_BYTES_MAX: usize = 2 << 20;
 /// Maximum size of `ReadAheadCache::misses`. Dropping an element is harmless: at worst, that reader's chunk has to be
 /// loaded once more.
 const MISSES_MAX: usize = 1_024;
-/// How long readers get a failed load's error before the load is retried.
+/// How long a failed load's error is returned to readers before the load is retried.
 pub(super) const FAILURE_LIFETIME: Nanos = Nanos::from_secs(1);
 
 /// A lane's loads and chunks, keyed by partition and requested offset.
@@ -122,8 +122,8 @@ struct Load {
     from: Offset,
     /// Every transaction with a batch below this offset has ended.
     limit: Offset,
-    /// The offset at which the partition's next chunk starts, if one was loaded for another reader. This load stops at
-    /// that offset, because this load's reader can use the other chunk too.
+    /// The offset at which the partition's next chunk starts, if such a chunk was already loaded for another reader.
+    /// This load stops at that offset, because both readers can use the existing chunk.
     next_chunk: Option<Offset>,
     bytes: usize,
     need: Need,
@@ -140,8 +140,8 @@ impl BucketReads {
         head: &[u8],
     ) -> Option<AbortedRange> {
         let producer = BatchHeader::decode(head).ok()?.producer_id;
-        // Search all of the partition's chunks. If a chunk was loaded for an offset in the middle of a batch, the
-        // chunk's key is higher than that batch's base offset.
+        // Search all of the partition's chunks. A lookup by the batch's base offset is not enough: if a chunk was
+        // loaded for an offset in the middle of the batch, the chunk's key is higher than the base offset.
         let chunks = self.read_ahead.chunks_of(partition, Offset(u64::MAX));
         chunks.filter(|chunk| offset < chunk.end).find_map(|chunk| {
             let key = |range: &AbortedRange| (range.producer, range.last);
@@ -409,8 +409,9 @@ impl ReadAheadCache {
             Ok(None) => {}
             Ok(Some(chunk)) => {
                 // A fetch that has found recent records in another partition does not wait for loads. Under memory
-                // pressure, a slow consumer's chunks could then all be evicted before its next fetch. So if this chunk
-                // was evicted unread before, protect it. Only one small chunk per lane is protected at a time.
+                // pressure, a slow consumer's chunks could then all be evicted before its next fetch. So protect this
+                // chunk if it was once evicted without being read. Only one small chunk per lane is protected at a
+                // time.
                 let is_spared = self.misses.remove(&key)
                     && chunk.bytes() <= SPARED_BYTES_MAX
                     && self.chunks.values().all(|other| other.used_at <= now);
@@ -456,8 +457,8 @@ impl ReadAheadCache {
         self.chunks.len() + self.loads.len()
     }
 
-    /// Returns the chunk containing this offset. Also drops the chunk that ends at this offset, if it has been read to
-    /// the end.
+    /// Returns the chunk containing this offset. Also drops the chunk that ends at this offset, if that chunk has been
+    /// fully read.
     fn take_up(
         &mut self,
         partition: PartitionId,
@@ -595,8 +596,8 @@ impl Load {
             let Some(found) = index.find(self.partition, end, |_| true).await? else { break };
             let (extent, pack) = found.first();
             let read = pack.read(bucket, index.folder(), self.partition, extent);
-            // Stop at the first pack that is not confirmed as lost. Either no operator has accepted its loss, or the
-            // read shows that the pack has reappeared, or the bucket is unavailable.
+            // Stop at the first pack that is not confirmed as lost. A loss is unconfirmed if no operator has accepted
+            // it, if the read shows that the pack has reappeared, or if the bucket is unavailable.
             if !bucket.is_given_up(pack.object)
                 || !read.await.is_err_and(|error| bucket.is_accepted(pack.object, &error))
             {

@@ -19,8 +19,8 @@ use crate::step::{Located, Lookup, Requester};
 
 /// Maximum number of concurrent lookups per lane.
 const SEARCHES_MAX: usize = 64;
-/// How long a lookup's result is kept. The caller may continue the lookup in the local segments, and then ask for this
-/// result several more times.
+/// How long a lookup's result is kept. The caller may continue the lookup in the local segments, and may then ask for
+/// this result several more times.
 const ANSWER_LIFETIME: Nanos = Nanos::from_secs(5);
 
 /// A query over a partition's offsets from `start` up to `end`, the local start offset.
@@ -113,8 +113,8 @@ impl BucketReads {
         // A lookup of a recent time must not wait for the bucket (I29).
         let image = cx.tail.housekeeping.tier.as_ref();
         let evicted = image.and_then(|image| image.partition(partition.id).evicted_times);
-        // `evicted` has the latest times of all evicted batches. If the requested time is later, no evicted batch can
-        // match, and `Found(None)` tells the caller to continue in the local segments.
+        // `evicted` holds upper bounds on the times of all evicted batches. If the requested time is later, no evicted
+        // batch can match, and `Found(None)` tells the caller to continue in the local segments.
         if evicted.is_some_and(|times| goal.is_later_than(times)) {
             return Lookup::Found(None);
         }

@@ -12,8 +12,8 @@ use crate::state::owners::Owners;
 /// End of a list.
 const NONE: u32 = u32::MAX;
 
-/// Each slot is in two doubly linked lists: the table's and its owner's. When a batch arrives, its slot can therefore
-/// move to the newest end of both without a search.
+/// Each slot is in two doubly linked lists: one for the whole table, and one for the slot's owner. When a batch
+/// arrives, the batch's slot can therefore move to the newest end of both lists without a search.
 #[derive(Debug, Default)]
 pub struct ByAge {
     all: List,

@@ -4,11 +4,11 @@
 //!
 //! A producer id begins with the time at which it was generated, so the evicted ids fall into a few ranges, and a new
 //! producer's id falls outside them. A range may contain ids that were never evicted, but no evicted id is missing.
-//! Wrong clocks and random ids only cause more false positives, for which a retry gets an "unknown" result. They never
-//! cause a batch to be stored twice.
+//! Wrong clocks and random ids never cause a batch to be stored twice. They only cause more false positives, in which
+//! case a retry gets an "unknown" result.
 //!
 //! Ranges only grow, and the time in ids wraps around. So a new set of ranges is started each day, and a set is dropped
-//! when all its producers would have expired anyway.
+//! once all its producers would have expired even without the eviction.
 
 use corelog_base::account::Account;
 use corelog_base::producer::{is_foreign, is_proved};
@@ -42,8 +42,8 @@ impl Forgotten {
         time: i64,
         idle_ms_max: i64,
     ) {
-        // A user who is not in the owner list cannot have had a producer evicted. That conclusion holds only if the
-        // list is complete, so clear the list when an owner is unauthenticated or the list overflows. The list then
+        // If a user is not in the owner list, none of that user's producers was evicted. That conclusion holds only if
+        // the list is complete, so clear the list when an owner is unauthenticated or the list overflows. The list then
         // stays empty until all sets have expired.
         let are_owners_known = self.sets.is_empty() || !self.owners.is_empty();
         if are_owners_known && !self.owners.contains(owner) {
@@ -54,8 +54,8 @@ impl Forgotten {
             }
         }
 
-        // After one day, a set stops taking ids and a second set takes over. Otherwise new ids would keep the first set
-        // from ever expiring.
+        // After one day, a set stops accepting ids, and new ids go into a second set. Otherwise new ids would keep the
+        // first set from ever expiring.
         let is_over = |set: &ForgottenImage| set.first_time.saturating_add(idle_ms_max) < time;
         if self.sets.len() < 2 && self.sets.last().is_none_or(is_over) {
             let ranges = Vec::with_capacity(FORGOTTEN_RANGES_MAX + 1);
@@ -75,7 +75,8 @@ impl Forgotten {
         self.lost_time.is_some()
     }
 
-    /// Drops the information about batches before `time`, which would have been forgotten by now anyway.
+    /// Drops the information about batches older than `time`. The table would have forgotten those batches by now
+    /// anyway.
     #[inline]
     pub fn expire_before(&mut self, time: i64) {
         self.lost_time.take_if(|lost| *lost < time);

@@ -2,17 +2,17 @@
 //! entry remembers the last five batches, so that the log recognizes a retry.
 //!
 //! This state is derived from the lane's batches in LSN order. It is the same after a restart, after a truncation, and
-//! after the segments with those batches have expired, since the first entry of each segment carries it
+//! after the segments with those batches have expired, since the first entry of each segment contains the state
 //! (`format/checkpoint.rs`).
 //!
 //! Two limits bound the table. A producer is forgotten a day after its last batch to the partition. And if the table is
-//! full, an account's new producer entry evicts that account's least recently used one (see `displaced_by` for the
+//! full, an account's new producer entry evicts that account's least recently used entry (see `displaced_by` for the
 //! exception). Each leader writes the table's size limit into its epoch start, so both rules depend on the log alone,
 //! and every replica forgets the same producers regardless of its settings.
 //!
-//! A producer entry belongs to the account that wrote its first batch. The leader names that owner in a log entry
-//! before the batch, or in the transaction's `Join`. Principals that use the same id get separate producer entries
-//! (`ownership`).
+//! A producer entry belongs to the account that wrote its first batch. The leader names that owner either in a log
+//! entry that precedes the batch, or in the transaction's `Join`. Principals that use the same id get separate producer
+//! entries (`ownership`).
 //!
 //! A producer's idle time is measured in append times, which come from the leader's clock. A clock that is days ahead
 //! must not make the lane forget a producer that has just written, so the interval between two consecutive batches
@@ -21,8 +21,8 @@
 //! A retry from an evicted producer must not be mistaken for a new batch. So a retried batch with sequence 0 is
 //! `Unknown`, not `New`, if its producer may have been evicted (`forgotten`).
 //!
-//! For a Kafka client, the shard appends an `Unknown` batch anyway. The table accepts any batch as a producer's first,
-//! so followers, recovery and checkpoints need no special rule for this.
+//! For a Kafka client, the shard appends an `Unknown` batch anyway. The table accepts any batch as a producer's first
+//! batch, so followers, recovery and checkpoints need no special rule for this.
 
 mod by_age;
 mod forgotten;
@@ -52,13 +52,13 @@ pub use crate::format::producers::KnownBatch;
 use crate::format::producers::{Pair, ProducersImage, with_overdraft};
 use crate::step::ProducerInfo;
 
-/// Maximum number of producer entries that one eviction skips because they have an open transaction.
+/// An eviction skips producer entries that have an open transaction, but no more than this many.
 const SPARED_MAX: usize = 64;
 /// A batch up to this age, in ms, may still be retried. Clients time out after 2 to 5 minutes by default.
 const RECENT_MS: i64 = 15 * 60_000;
 
 impl KnownBatch {
-    /// Builds the record of an appended batch from its producer information and the position at which it was appended.
+    /// Builds the record of an appended batch, given the batch's producer information and its position in the log.
     pub fn new(
         batch: &ProducerInfo,
         lsn: Lsn,
@@ -130,7 +130,7 @@ pub struct Producers {
     shared_count: usize,
     slots: Slots<Producer>,
     by_age: ByAge,
-    /// The content of the latest `Owner` entry. Cleared when the batch that the entry announces is recorded.
+    /// The content of the latest `Owner` entry. Cleared when the announced batch is recorded.
     announced: Option<PairOwner>,
     count_max: usize,
     idle_ms_max: i64,
@@ -194,7 +194,8 @@ impl Producers {
         self.forgotten.on_lost(append_time.saturating_sub(self.skipped_ms()));
     }
 
-    /// Whether corruption may have hidden batches of any producer within the last day.
+    /// Whether batches may have been lost to corruption within the last day. Those batches could belong to any
+    /// producer.
     pub fn has_lost_batches(&self) -> bool {
         self.forgotten.has_lost_batches()
     }
@@ -209,7 +210,7 @@ impl Producers {
         self.find(partition, producer, sender).is_some()
     }
 
-    /// How far the clock `now` is behind the append times, in ms.
+    /// How many ms the table's clock (`now`) lags behind the append times.
     fn skipped_ms(&self) -> i64 {
         self.last_append.map_or(0, |last| last.saturating_sub(self.now))
     }
@@ -287,9 +288,9 @@ impl Producers {
         }
     }
 
-    /// Checks a batch that the producer first sent with the epoch and sequence in `former`, and is now resending under
-    /// a later epoch. The former and the new sequence are checked in a single step. Otherwise the original attempt
-    /// could still be appended between the two checks, and the batch would be stored twice.
+    /// Checks a batch that the producer is resending under a later epoch. `former` holds the epoch and sequence with
+    /// which the batch was first sent. The former and the new sequence are checked in a single step. Otherwise the
+    /// original attempt could still be appended between the two checks, and the batch would be stored twice.
     pub fn deduplicate_resequenced(
         &self,
         batch: &ProducerInfo,
@@ -360,8 +361,8 @@ impl Producers {
         self.by_age.touch(at);
     }
 
-    /// Evicts from a full table to make space for a new producer entry of `writer`. If the entries have known owners,
-    /// the table may grow somewhat beyond its limit (the overdraft), to avoid evicting another account's recently used
+    /// Evicts from a full table, so that `writer` can add a new producer entry. If the entries have known owners, the
+    /// table may grow somewhat beyond its limit (the overdraft), to avoid evicting another account's recently used
     /// entries.
     fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
         // `name_bytes` is 0 if no producer entry has a known owner. Such a table simply evicts its oldest entry.
@@ -393,9 +394,9 @@ impl Producers {
             return None;
         }
         let owners = self.by_age.owners();
-        // The candidate is an account with more than twice as many producer entries as the writer, if there is one, and
-        // otherwise the writer. If the candidate's oldest entry is too old for a retry to arrive, evicting that entry
-        // is harmless.
+        // If some account has more than twice as many producer entries as the writer, that account is the candidate.
+        // Otherwise the writer is. If the candidate's oldest entry is so old that no retry can still arrive, evicting
+        // that entry is harmless.
         let displaced = owners.displaced_by(writer);
         let oldest = &self.slots[self.by_age.oldest_of(&displaced)?];
         if self.now.saturating_sub(oldest.time) > RECENT_MS {
@@ -404,7 +405,7 @@ impl Producers {
 
         // The writer would have to evict one of its own recent entries, although the table may be full of entries from
         // small clients that are long gone. So if the writer's tenant holds few entries, evict the oldest entry in the
-        // whole table instead, provided that it is idle.
+        // whole table instead, provided that this entry is idle.
         if displaced == *writer {
             let idlest = self.by_age.oldest()?;
             let is_idle = self.now.saturating_sub(self.slots[idlest].time) > RECENT_MS;
@@ -418,14 +419,14 @@ impl Producers {
 
         // The other account's oldest producer entry may still be needed for a retry, so evict nothing (`None`) and let
         // the table grow into its overdraft. Once the overdraft is used up, a writer with few entries evicts the other
-        // account's entry, and a writer with many evicts one of its own.
+        // account's entry, and a writer with many entries evicts one of its own.
         let is_small = owners.held_by(writer) <= self.count_max / 16;
         let is_overdrawn = self.len() >= with_overdraft(self.count_max);
         is_overdrawn.then(|| if is_small { displaced } else { writer.clone() })
     }
 
-    /// Evicts the oldest producer entry in a list. Entries with an open transaction are skipped, because if such an
-    /// entry were evicted, a batch that is retried within the transaction would be stored twice.
+    /// Evicts the oldest producer entry in a list. Entries with an open transaction are skipped. If such an entry were
+    /// evicted and the producer then retried a batch within the transaction, the batch would be stored twice.
     fn evict_idle(
         &mut self,
         spared_max: usize,
@@ -443,7 +444,7 @@ impl Producers {
     }
 
     fn insert(&mut self, pair: Pair, owner: &Account) {
-        // Only a forged checkpoint lists a producer entry twice for one owner.
+        // A checkpoint lists the same producer entry twice for one owner only if the checkpoint is forged.
         while let Some(replaced) = self.find(pair.partition, pair.producer, owner) {
             self.forget(replaced);
         }

@@ -1,10 +1,10 @@
 //! Finds the producer entry that a batch belongs to. A producer entry holds one principal's sequences for a producer id
 //! in a partition.
 //!
-//! Any reader can learn a producer id. So each principal (authenticated user) that writes with an id gets its own
-//! producer entry in the partition, and cannot change or block another principal's sequences. A stored batch does not
-//! name its principal, so the leader announces the owner in a separate log entry. It does so before a producer entry's
-//! first batch, and before every batch whose id has several producer entries.
+//! Anyone who can read a partition can learn its producer ids. So each principal (authenticated user) that writes with
+//! an id gets its own producer entry in the partition, and cannot change or block another principal's sequences. A
+//! stored batch does not name its principal, so the leader announces the owner in a separate log entry. It does so
+//! before a producer entry's first batch, and before every batch whose id has several producer entries.
 //!
 //! For example, if Ann and Bob both write with id 7:
 //!
@@ -85,7 +85,7 @@ impl Producers {
             .unwrap_or(&Account::Unknown)
     }
 
-    /// The owner that must be announced before this batch. Returns `None` if replicas find the right producer entry
+    /// The owner that must be announced before this batch. Returns `None` if replicas can find the right producer entry
     /// without an announcement.
     pub(crate) fn owner_to_announce<'a>(
         &'a self,
@@ -121,8 +121,8 @@ impl Producers {
         self.shared_count > 0 || self.announced_owner(batch).is_some()
     }
 
-    /// Whether this batch would replace another principal's producer entry because the table has no space for the
-    /// sender's name.
+    /// Whether this batch would replace another principal's producer entry. That happens if the table has no space for
+    /// the sender's name.
     pub fn replaces_foreign_producer(&self, batch: &ProducerInfo, sender: &Account) -> bool {
         !self.by_age.owners().can_name(sender)
             && self.is_used(batch.partition, batch.producer)

@@ -1,6 +1,6 @@
 //! [`Slots`] is paged table storage that grows without moving its items.
 //!
-//! A full producer table takes 18 MB. A single vector would have to copy half of that at once when it grows, and would
+//! A full producer table takes 18 MB. If the table were a single vector, growing it would copy half of that at once and
 //! leave a hole in the heap.
 
 use std::ops::{Index, IndexMut};

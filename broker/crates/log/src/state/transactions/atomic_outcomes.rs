@@ -3,9 +3,9 @@
 //! Clients generate their own producer ids, so two accounts may use the same id. Outcomes are therefore stored per id
 //! and owner (the account that sent the write), and one owner cannot overwrite another's outcome.
 //!
-//! Outcomes never expire. A full table evicts one outcome for each new one: `displaced_by` chooses an owner, which
-//! loses its oldest outcome. Age is measured by the ordinal, a running count of the lane's atomic writes, so all
-//! replicas make the same choice.
+//! Outcomes never expire. A full table evicts one outcome for each new one: `displaced_by` chooses an owner, and that
+//! owner's oldest outcome is evicted. Age is measured by the ordinal, a running count of the lane's atomic writes, so
+//! all replicas make the same choice.
 
 use std::collections::BTreeMap;
 
@@ -54,9 +54,9 @@ impl AtomicOutcomes {
         &self.owners
     }
 
-    /// Whether an outcome may ever have been evicted. Evictions happen only in a full table and remove at most
-    /// `UNOWNED_EVICTED` outcomes, and nothing else shrinks the table. So a table with more free space than that has
-    /// never been full.
+    /// Whether any outcome may have been evicted so far. An eviction happens only in a full table, and removes at most
+    /// `UNOWNED_EVICTED` outcomes. Nothing else shrinks the table. So if the table has more free space than that, it
+    /// has never been full.
     pub fn may_have_evicted(&self) -> bool {
         self.len() > COUNT_MAX - UNOWNED_EVICTED
     }
@@ -77,8 +77,8 @@ impl AtomicOutcomes {
         self.remove(producer, owner);
 
         if self.len() >= COUNT_MAX {
-            // Entries written before owners were recorded have no owner. The brokers that wrote them evicted in bulk,
-            // so a replay must do the same.
+            // Entries from brokers that did not record owners yet have no owner. Those brokers evicted outcomes in
+            // bulk, so a replay must do the same.
             let has_owners = *owner != Account::Unknown || self.owners.name_bytes() > 0;
             let count = if has_owners { 1 } else { UNOWNED_EVICTED };
             let displaced = self.displaced_by(owner);

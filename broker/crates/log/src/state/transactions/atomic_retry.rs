@@ -1,9 +1,9 @@
 //! Decides whether an atomic write is new or a retry. An atomic write is sent in a single request. Its producer numbers
 //! these writes, sends one at a time, and retries a write if the response is lost.
 //!
-//! The lane remembers each producer's latest outcome (`atomic_outcomes`), but a full table evicts outcomes, and
-//! corruption can hide them. When in doubt, the result is `Forgotten`: the client learns that the outcome is unknown,
-//! and nothing is stored twice.
+//! The lane remembers each producer's latest outcome (`atomic_outcomes`), but outcomes can be evicted from a full table
+//! or lost to corruption. If the lane cannot be sure, the result is `Forgotten`: the client learns that the outcome is
+//! unknown, and nothing is stored twice.
 //!
 //! | remembered outcome | result | unless |
 //! | --- | --- | --- |
@@ -32,8 +32,8 @@ pub enum AtomicRetry {
 }
 
 impl Transactions {
-    /// The outcome of an atomic write whose producer has no unfinished transaction. `partition` is the partition of any
-    /// of the write's batches.
+    /// Returns the outcome of an atomic write. Applies when the producer has no unfinished transaction. `partition` is
+    /// any one of the write's partitions.
     ///
     /// `sent_before` is the client's own retry flag. A first attempt is never in doubt.
     pub fn atomic_retry_of(
@@ -46,7 +46,7 @@ impl Transactions {
         sender: &Account,
     ) -> AtomicRetry {
         // The producer table is a second source of evidence, because a committed write leaves a producer entry for each
-        // of its partitions.
+        // partition that it wrote to.
         let is_known =
             partition.is_some_and(|partition| producers.contains(partition, producer, sender));
 
@@ -55,8 +55,8 @@ impl Transactions {
         let may_be_corrupt = sent_before && producers.has_lost_batches() && !is_known;
 
         // An eviction matters only if the outcome table has been full and this producer may have committed a write. A
-        // committed write leaves a producer entry. So if the producer is not in the producer table, and cannot have
-        // been forgotten either, it has not committed a write. That lookup is possible only if a partition is given.
+        // committed write leaves a producer entry. So if the producer has no such entry, and no entry can have been
+        // forgotten, the producer has never committed a write. The lookup in the producer table requires a partition.
         let may_be_evicted = sent_before
             && self.atomic_outcomes.may_have_evicted()
             && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));

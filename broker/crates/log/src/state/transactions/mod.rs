@@ -5,11 +5,11 @@
 //! Join ─ batches ─ End, with the outcome ─ a marker in each partition ─ Done
 //! ```
 //! Like the producer table, this state is derived from the lane's entries, and every checkpoint carries it. So a
-//! replica knows each outcome even if it has never seen the marker, which the cleaner may have removed.
+//! replica knows each outcome even if the cleaner removed the marker before the replica could see it.
 //!
 //! A span is the offset range from a transaction's first record in a partition to its latest one. After an abort, the
-//! span, up to its marker, is kept as an aborted range, in which readers skip the producer's batches. A transaction
-//! also enlists the partitions that store the consumer groups or queues that it changes.
+//! span is extended to its marker and kept as an aborted range. Readers skip the producer's batches in that range. If a
+//! transaction changes consumer groups or queues, it also enlists the partitions that store them.
 //!
 //! This module only records state. The shard decides when a transaction joins and ends
 //! (`shard/src/data/transactions/`).
@@ -134,7 +134,7 @@ impl Transactions {
         self.aborted.len()
     }
 
-    /// Total number of unfinished transactions, their partitions, and aborted ranges.
+    /// Total number of items: aborted ranges, unfinished transactions, and the partitions of those transactions.
     /// `LogConfig::transaction_items_max` limits this number.
     pub fn item_count(&self) -> usize {
         self.unfinished.len() + self.unstable.len() + self.state_count + self.aborted.len()
@@ -170,7 +170,8 @@ impl Transactions {
         2 * self.item_count() >= config.transaction_items_max
     }
 
-    /// The last stable offset: the first record of a transaction without a committed marker, or else the high watermark.
+    /// The last stable offset. This is the first offset of the earliest transaction that has no committed marker, or
+    /// the high watermark if there is no such transaction.
     pub(crate) fn stable_end(&self, partition: &Partition) -> Offset {
         let of_partition = (partition.id, Offset(0))..(partition.id, partition.high_watermark);
         let Some((_, first)) = self.unstable.range(of_partition).next() else {
@@ -238,7 +239,7 @@ impl Transactions {
     }
 
     /// Called when a transaction ends in a partition. After an abort, the span becomes an aborted range, so it still
-    /// counts toward its owner's share of the table.
+    /// counts toward the owner's share of the table.
     fn end_span(&mut self, span: StoredRange, outcome: Option<TransactionOutcome>) {
         if outcome == Some(TransactionOutcome::Abort) {
             self.aborted.insert(span);
@@ -247,7 +248,7 @@ impl Transactions {
         }
     }
 
-    /// Returns the producer's unfinished transaction, which is created if there is none.
+    /// Returns the producer's unfinished transaction, creating one if there is none.
     fn begin(
         &mut self,
         producer: ProducerEpoch,
@@ -307,8 +308,8 @@ impl Transactions {
     /// `Done` entry, so if the previous transaction is still unfinished, some of its entries were lost.
     ///
     /// If the outcome was lost too, the previous transaction is aborted, because its records must not inherit the next
-    /// transaction's outcome. An operator would have no other choice either. Readers learn of the loss when they reach
-    /// the corrupt marker.
+    /// transaction's outcome. An operator would have to abort it too. Readers learn of the loss when they reach the
+    /// corrupt marker.
     fn finish_previous(&mut self, producer: ProducerId) {
         if let Some(previous) = self.unfinished.get_mut(&producer)
             && previous.outcome.is_none()

@@ -1,10 +1,10 @@
 //! Divides a lane's transaction table among accounts and their topics.
 //!
-//! Each unfinished transaction, each of its partitions, and each aborted range counts as one item. An aborted range can
-//! stay for a long time, until all replicas have purged its records. So an account that keeps aborting must run out of
-//! space before the lane does.
+//! An unfinished transaction counts as one item, plus one for each of its partitions. An aborted range also counts as
+//! one item. An aborted range can stay for a long time, until all replicas have purged its records. So an account that
+//! keeps aborting must run out of space before the lane does.
 //!
-//! Each account has a ceiling on the number of items that it may hold, which falls as other accounts hold more.
+//! Each account may hold items up to a ceiling. The ceiling falls as other accounts hold more items.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -57,7 +57,7 @@ impl Transactions {
         }
     }
 
-    /// Whether `owner` may add this many items for the topic with these partitions.
+    /// Whether `owner` may add this many items for a topic, which is identified by its partitions.
     pub fn has_room_for(
         &self,
         config: &LogConfig,
@@ -83,9 +83,8 @@ impl Transactions {
         }
 
         // Several programs may share an account, and a program that fills the account's share must not block the topics
-        // of the other programs. So the account may exceed its ceiling by an eighth. The items of the requested topic
-        // are counted twice in this check, which keeps the topic that filled the share from using the extra space as
-        // well.
+        // of the other programs. So the account may exceed its ceiling by an eighth. This check counts the requested
+        // topic's items twice, so that the topic that filled the share cannot use the extra space as well.
         let in_topic = topic.flat_map(|partitions| self.items_of(owner, partitions));
         let held_in_topic: usize = in_topic.map(|(_, held)| held).sum();
         wanted + held_in_topic <= ceiling + ceiling / 8
@@ -101,7 +100,8 @@ impl Transactions {
         self.items.by_partition.range(keys).map(|((_, partition), held)| (*partition, *held))
     }
 
-    /// The largest owner and its item count, if it has used seven eighths of its share.
+    /// The owner with the most items, and its item count. Returns `None` unless that owner has used seven eighths of
+    /// its share.
     pub fn crowding_owner(&self, config: &LogConfig) -> Option<(&Account, usize)> {
         let owners = &self.items.owners;
         let owner = owners.largest()?;

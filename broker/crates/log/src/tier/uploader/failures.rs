@@ -1,7 +1,7 @@
 //! Tracks failed uploads, for the health report and for the backoff before the next attempt.
 //!
-//! Hitting the same defect (a missing or damaged object) twice in a row raises an alarm, which the leader reports to
-//! the controller.
+//! If the same defect (a missing or damaged object) occurs twice in a row, an alarm is raised. The leader reports the
+//! alarm to the controller.
 
 use std::fmt;
 
@@ -59,7 +59,7 @@ impl Failures {
         self.unreadable
     }
 
-    /// Whether no upload was abandoned since the last success.
+    /// True if no upload has been abandoned since the last success.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }

@@ -24,7 +24,7 @@ use crate::tier::repair;
 use crate::tier::scan::{Goal, Haste, Scan, ScanState, Uploaded};
 use crate::tier::view::LogView;
 
-/// Ticks after which an upload is abandoned if the lane has run out of space for aborted ranges.
+/// If the lane has run out of space for aborted ranges, an upload is abandoned after this many ticks.
 const YIELD_TICKS: u64 = 10;
 
 /// Advances the uploader, and borrows the parts of the log that an upload may change. The handler appends nothing: the
@@ -124,9 +124,9 @@ impl UploadHandler<'_> {
         Schedule { uploader, common, log: *log, image, access, generation, now }.due_task()
     }
 
-    /// Chooses the lane's folder name in a bucket that the lane has not used before. The name is committed before any
-    /// object is stored in the folder. Otherwise objects could end up in a folder that no sweep knows about, and would
-    /// never be deleted.
+    /// Chooses the lane's folder name when the lane first uses a bucket. The name is committed before any object is
+    /// stored in the folder. Otherwise objects could end up in a folder that is unknown to the sweeps, and would never
+    /// be deleted.
     fn propose_chain(&mut self, now: Wall, access: &BucketAccess, generation: u64) -> Stage {
         // The lane already has a chain, but under a different founder. This happens because release 0.4.0 gave an
         // emptied bucket a new founder. Keep the chain and adopt the new founder; a repair then reports any records
@@ -218,8 +218,7 @@ impl UploadHandler<'_> {
     ) -> Stage {
         let lane = self.common.config.lane;
         let Some(request) = access.repair_of(lane) else { return Stage::Idle };
-        // The repair changes the catalogs, so reset the repack progress, which makes an erasure visit all catalogs
-        // again.
+        // The repair changes the catalogs, so reset the repack progress. An erasure then visits all catalogs again.
         self.uploader.repacks = Repacks::default();
 
         let plan = repair::plan(self.log, lane, &image, request, generation);
@@ -285,7 +284,7 @@ impl UploadHandler<'_> {
         scan.on_read(cx, &access, answer, pieces, self.uploader.point.has_cut());
     }
 
-    /// Abandons a backup renewal, and keeps the old backup for another day.
+    /// Abandons a backup renewal, and keeps the old backup for one more day.
     fn abandon_renewal(&mut self, now: Monotonic) -> Stage {
         tracing::warn!(
             lane = self.common.config.lane.0,
@@ -341,7 +340,7 @@ impl UploadHandler<'_> {
     }
 
     /// Abandons a slow upload if the lane is about to reject transactions. Only a purge of aborted records frees space
-    /// in the transaction table, and no purge can complete during an upload.
+    /// in the transaction table, and a purge cannot complete during an upload.
     pub fn yield_to_purges(&mut self, now: Monotonic) {
         let Some(turn) = self.uploader.turn() else { return };
         let LogView { tail, compactor, .. } = self.log;
@@ -371,8 +370,8 @@ impl UploadHandler<'_> {
         let (Some(image), Some(access)) = (self.log.image(), &config.bucket) else { return false };
         let excludes_cut = self.uploader.turn().is_some_and(|turn| turn.excludes_cut);
         // A restore point needs a backup of the current generation. A repair may just have lowered the backup's
-        // generation to force a renewal, so check the proposed tiering state, if there is one, rather than the state in
-        // the last lane checkpoint.
+        // generation to force a renewal. So if there is a proposed tiering state, check it instead of the state in the
+        // last lane checkpoint.
         let image = self.uploader.proposed().map_or(image, |proposed| proposed);
         !excludes_cut
             && !self.uploader.is_repair_due(access, config.lane)

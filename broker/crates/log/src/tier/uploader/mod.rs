@@ -1,5 +1,5 @@
 //! Runs the leader's uploads, one at a time. An upload stores new objects, and ends with a lane checkpoint that names
-//! their root.
+//! the new root.
 //!
 //! ```text
 //! Idle ─ Queued ─ Scanning ─ Writing ─ Proposed ─ Committing ─ Idle
@@ -36,8 +36,8 @@ use super::view::LogView;
 use crate::format::tier::TierImage;
 use crate::step::{BucketAccess, Common, ReadId};
 
-/// After the root was read or written successfully, records may be evicted for this many ticks without checking the
-/// root again.
+/// After the root was read or written successfully, records may be evicted for this many ticks before the root must be
+/// checked again.
 const ROOT_TRUST_TICKS: u64 = 3;
 
 #[derive(Debug, Default)]
@@ -57,8 +57,8 @@ pub struct Uploader {
     repaired: Option<(u64, Monotonic)>,
 }
 
-/// The state of the leader's check that its root still exists. An object store may lose its newest objects, so the
-/// leader verifies the root before it evicts records.
+/// The state of the leader's root check. An object store may lose its newest objects, so before the leader evicts
+/// records, it verifies that its root still exists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum RootCheck {
     #[default]
@@ -92,13 +92,13 @@ enum Stage {
     Committing(Lsn, Option<LanePoint>),
 }
 
-/// The shard's permission to upload.
+/// The permission to upload, granted by the shard.
 #[derive(Debug)]
 struct Turn {
     _permit: Permit,
     began_at: Monotonic,
-    /// Whether no cut may be taken until the task ends. Set for tasks that read cleaned segments or leave out records
-    /// below the log start offsets.
+    /// If true, cuts must wait until the task ends. Set for tasks that read cleaned segments, and for tasks that leave
+    /// out records below the log start offsets.
     excludes_cut: bool,
 }
 
@@ -164,9 +164,9 @@ impl Uploader {
         // If disk space is low and uploads are failing, as in a bucket outage, evict without waiting for the root check
         // (I29). This exception does not apply if an object in the bucket was found missing or damaged.
         let cannot_wait = self.failure().is_some() && log.is_disk_low(common);
-        // A missing or damaged object stops eviction until an upload succeeds. If the same object is found defective
-        // twice, an alarm is raised, and eviction stays stopped until a repair has rebuilt the root. The alarm is
-        // ignored unless all brokers support repairs (`may_repair`).
+        // After an object is found missing or damaged, eviction stops until an upload succeeds. If the same object is
+        // found defective twice, an alarm is raised, and eviction stays stopped until a repair has rebuilt the root.
+        // The alarm is ignored unless all brokers support repairs (`may_repair`).
         let may_repair = common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
         let awaits_repair = may_repair && self.failures.alarm().is_some();
         (is_checked || cannot_wait) && !awaits_repair && !self.failures.has_met_defect()

@@ -4,8 +4,9 @@
 //! ```text
 //! None ─ Preparing ─ Taken ─ Released ─ Storing ─ Stored
 //! ```
-//! The cuts of all lanes must be consistent, so the controller has them taken at about the same moment, and checks the
-//! cuts before any of them is uploaded. The restore point is abandoned if an upload fails or the leadership ends.
+//! The cuts of all lanes must be consistent, so the controller asks the lanes to take them at about the same moment. It
+//! checks the cuts before any of them is uploaded. The restore point is abandoned if an upload fails or the leadership
+//! ends.
 
 use corelog_protocol::ids::Lsn;
 use corelog_remote_log::LogStarts;
@@ -35,7 +36,7 @@ pub struct RestorePoint {
 enum Step {
     #[default]
     None,
-    /// The backlog is being uploaded, so that little is left after the cut.
+    /// The backlog is being uploaded, so that little remains to be uploaded once the cut is taken.
     Preparing,
     /// The cut, with the lane's state at that LSN, is waiting for the controller's check.
     Taken(Cut, Box<CheckpointImage>),
@@ -48,9 +49,9 @@ enum Step {
 #[derive(Debug)]
 struct Cut {
     end: Lsn,
-    /// The nonces of the segments whose entries were not all uploaded when the cut was taken. The cleaner must not
-    /// rewrite these segments until the upload has read them. Otherwise the cleaner could remove records that were live
-    /// at the cut, for example because they were superseded or expired afterwards.
+    /// The nonces of the segments that were not fully uploaded when the cut was taken. The cleaner must not rewrite
+    /// these segments until the upload has read them. Otherwise the cleaner could remove records that were live at the
+    /// cut, for example because they were superseded or expired afterwards.
     segments: Vec<u64>,
     log_starts: LogStarts,
 }
@@ -82,8 +83,8 @@ impl RestorePoint {
             return false;
         };
 
-        // Remember each segment with entries that are not uploaded yet. A rewrite changes a segment's nonce, so
-        // `on_scanned` can detect whether the cleaner rewrote the segment before the upload read it.
+        // Remember each segment that is not fully uploaded yet. A rewrite changes a segment's nonce, so `on_scanned`
+        // can detect whether the cleaner rewrote the segment before the upload read it.
         let sealed =
             segments.sealed_with_entries().filter(|sealed| sealed.end_lsn > image.uploaded_end);
         let active = segments.active().map(|active| active.nonce);
@@ -138,7 +139,7 @@ impl RestorePoint {
         matches!(&self.step, Step::Released(cut, _) if cut.end <= commit_index)
     }
 
-    /// Returns the goal of the upload, and the LSN at which it ends.
+    /// Returns the upload's goal, and the LSN at which the upload ends.
     pub fn begin_upload(&mut self) -> (Goal, Lsn) {
         let Step::Released(cut, state) = std::mem::take(&mut self.step) else {
             unreachable!("a cut is due only once it is released");

@@ -46,7 +46,7 @@ impl Repacks {
         now >= self.due_at
     }
 
-    /// Whether the remote log is free of the records that this erasure deletes.
+    /// True if the records that this erasure deletes are gone from the remote log.
     pub fn has_erased(&self, number: u64) -> bool {
         self.erasure == Some(RemoteLogErasure { number, is_done: true })
     }
@@ -99,15 +99,15 @@ impl Repack {
         let repacked =
             repack(&mut upload, remote_log, first_catalog, &starts, is_erasure, pack_bytes).await?;
 
-        // Repacks run regularly even in an idle lane, so they are also used below to fill in the `evicted_times` that a
-        // restore or an upgrade left unknown.
+        // Repacks run regularly even in an idle lane, so the code below also uses them to fill in any `evicted_times`
+        // that are unknown after a restore or an upgrade.
         let mut has_changed = repacked.has_changed;
         // `next` is `None` once the repack has reached the last catalog. The pass that `owes_erasure` required is then
         // complete, so clear the flag and store the root.
         has_changed |= repacked.next.is_none() && std::mem::take(&mut root.owes_erasure);
         // Withheld batches are intact, but count as lost because their transaction's outcome is lost. The root keeps
-        // their packs until the batches expire. An erasure drops all of these packs, because no catalog records which
-        // other topics the packs contain, so any of the packs could hold erased data.
+        // their packs until the batches expire. The catalogs do not record which other topics these packs contain, so
+        // any of the packs could hold erased data. An erasure therefore drops all of them.
         let withheld_count = root.withheld.len();
         root.withheld
             .retain(|batches| !is_erasure && !starts.is_dead(batches.partition, batches.next));

@@ -9,10 +9,11 @@
 //! | repack the remote log | periodically, and for an erasure |
 //! | check the root | when records are waiting to be evicted |
 //!
-//! The backup holds the compacted partitions, and drops dead records through a renewal, which uploads it from the disk
-//! again. The remote log holds the other partitions, and drops dead records through a repack within the bucket.
+//! The backup holds the compacted partitions, and its dead records are dropped by a renewal, which uploads the backup
+//! from the disk again. The remote log holds the other partitions, and its dead records are dropped by a repack within
+//! the bucket.
 //!
-//! An erasure takes three tasks in sequence: extend, repack and renew.
+//! An erasure requires three tasks in sequence: extend, repack and renew.
 
 use corelog_base::io::time::Now;
 use corelog_protocol::ids::Lsn;
@@ -59,7 +60,7 @@ impl Schedule<'_> {
 
         // Wait until the latest lane checkpoint is committed, because it may name an unconfirmed root from the previous
         // leader. `cleanable_end` is 0 until that commit. However, `cleanable_end` also stays 0 if the checkpoint is
-        // the log's first entry, so `checkpoint_end > 1` excludes that case.
+        // the log's first entry, so the condition `checkpoint_end > 1` excludes that case.
         let LogView { tail, replica, .. } = self.log;
         if replica.cleanable_end(config, tail) == Lsn(0) && tail.housekeeping.checkpoint_end > 1 {
             return None;
@@ -84,8 +85,8 @@ impl Schedule<'_> {
             return Some(Task::Extend);
         }
 
-        // While a restore point is being prepared, skip renewals and repacks, because they would delay the cut. The
-        // exception is a backup from another generation, which must be renewed before the cut.
+        // While a restore point is being prepared, skip renewals and repacks, because they would delay the cut.
+        // However, a backup from another generation must be renewed before the cut.
         if point.is_preparing() && self.image.backup.generation == self.generation {
             return check;
         }
@@ -166,7 +167,7 @@ impl Schedule<'_> {
             live += live_bytes(partition, segments, compactor);
         }
 
-        // A renewal reads all segments, so it has to be worth the cost.
+        // A renewal reads all segments, so it runs only if it is worth that cost.
         let Backup { bytes, renewed_bytes, renewed_at, .. } = self.image.backup;
         let dead_bytes_min =
             due_bytes(&self.common.config, self.access).max(segments.stored_bytes() / 8);

@@ -22,7 +22,7 @@ use super::{Proposal, Run, recorded_text};
 const MARKERS_WAIT: Nanos = Nanos::from_secs(30);
 const MARKERS_PAUSE: Nanos = Nanos::from_millis(300);
 
-/// This broker's probe, with the attempt that it belongs to.
+/// This broker's probe, together with the attempt that the probe belongs to.
 #[derive(Debug, Default)]
 pub(super) enum OwnProbe {
     #[default]
@@ -79,7 +79,7 @@ enum LastWriter {
     /// A copy of this cluster, or one that was restored from it.
     Successor,
     Foreign,
-    /// The newest claim is lost, and no restore point shows a successor.
+    /// The newest claim is lost, and the restore points show no sign of a successor.
     Unknown,
 }
 
@@ -292,13 +292,13 @@ impl Claimant {
             founder: if has_claimed { record.founder } else { founder.unwrap_or(self.new_founder) },
             attempt: *attempt,
         };
-        // An earlier controller leader may have stored the claim of this attempt.
+        // An earlier controller leader may already have stored this attempt's claim.
         let stored = newest.filter(|claim| writer == LastWriter::This && claim.attempt == *attempt);
         Ok((writer, stored.unwrap_or(own)))
     }
 }
 
-/// The founder in the metadata of the newest readable restore point.
+/// The founder, according to the metadata in the newest readable restore point.
 async fn founder_in_points(
     bucket: &Bucket,
     points: &[ListedPoint],

@@ -11,7 +11,7 @@ use corelog_remote_log::inspection::Report;
 
 use super::{Run, recorded_text};
 
-/// An object counts as lost only if two checks this far apart both find it missing.
+/// An object counts as lost only if it is missing in two checks that are this far apart.
 pub const CONFIRMATION_TIME: Nanos = Nanos::from_secs(10);
 /// Maximum number of offset ranges, and of objects, that a problem report names. The broker's log lists all of them.
 const NAMED_RANGES_MAX: usize = 64;
@@ -19,7 +19,7 @@ const NAMED_OBJECTS_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// The packs that no repair has replaced, and the time at which this first became known.
+    /// The packs that have not been replaced by a repair, and the time at which this first became known.
     unconfirmed: Option<(BTreeSet<u64>, Monotonic)>,
 }
 
@@ -68,8 +68,8 @@ impl Findings {
     }
 }
 
-/// Returns the recorded defects, changed so that they call for a new repair round. If they include a known loss, its
-/// description is kept. Otherwise `reason` becomes the description.
+/// Returns the recorded defects, modified to request a new repair round. If the defects include a known loss, the
+/// existing description is kept. Otherwise `reason` becomes the description.
 pub fn needing_repair(run: &Run<'_, '_>, reason: &str) -> Defects {
     let mut defects = match &run.record.inspections.condition {
         BucketCondition::Defective(known) => Defects { round: 0, ..known.clone() },
@@ -139,7 +139,7 @@ fn describe_loss(state: &State, report: &Report) -> String {
     let named: Vec<_> =
         ranges.iter().take(NAMED_RANGES_MAX).map(|(text, _)| text.as_str()).collect();
 
-    // The text says "up to" because the count is of offsets, and some of those may be transaction markers.
+    // The text says "up to" because offsets are counted, and some of those offsets may belong to transaction markers.
     let mut text =
         format!("up to {count} records are unreadable, and on no disk: {}", named.join(", "));
     if ranges.len() > named.len() {

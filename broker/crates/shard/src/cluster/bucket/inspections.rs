@@ -5,10 +5,11 @@
 //!          └─ Ordering ─ Repairing ─ TakingPoint ────┘
 //! ```
 //! The lower path is a repair round, for a bucket with known defects. The defects are recorded in the metadata before
-//! any lane repairs, so nothing is evicted or deleted until the new restore point has passed an inspection.
+//! any lane starts its repair, so nothing is evicted or deleted until the new restore point has passed an inspection.
 //!
-//! A verification reads all objects, which takes days in a large bucket. So it runs alongside the ordinary inspections,
-//! and only reports suspect objects to them. The first inspection after it ends records it as complete.
+//! A verification reads all objects, which takes days in a large bucket. So a verification runs alongside the ordinary
+//! inspections, and only reports suspect objects to them. Once the verification has ended, the next inspection records
+//! it as complete.
 
 use std::rc::Rc;
 
@@ -30,13 +31,13 @@ use super::roots::Roots;
 use super::{Proposal, Run};
 
 /// Number of inspections per restore point retention period. Inspections delete the unused objects, so an unused object
-/// may outlive the retention period by an eighth.
+/// may outlive the retention period by an eighth of that period.
 const INSPECTIONS_PER_RETENTION: u64 = 8;
 /// Maximum time in ms until a damaged bucket is inspected again, since an operator may have put the objects back.
 const DAMAGED_INTERVAL_MS_MAX: u64 = 15 * 60_000;
-/// Time after which an inspection proceeds without the current root of a lane that has no leader.
+/// If a lane has no leader, an inspection waits this long and then proceeds without that lane's current root.
 const ROOTS_WAIT: Nanos = Nanos::from_secs(10);
-/// Backoff between repair rounds that leave work for the next one.
+/// Backoff after a repair round that leaves work for the next round.
 const ROUND_BACKOFF: Backoff =
     Backoff { first: Nanos::from_millis(500), longest: Nanos::from_secs(60) };
 /// Backoff after an inspection that failed because of the bucket.
@@ -71,7 +72,7 @@ enum Stage {
         controls: Rc<Controls>,
         verified_at: u64,
     },
-    /// The result is proposed until the record's `ended_at` equals this time.
+    /// The result is proposed repeatedly until the record's `ended_at` equals this time.
     Recording(Wall, Proposal),
 }
 
@@ -145,7 +146,7 @@ impl Inspections {
             .ask(run, is_asking || matches!(self.stage, Stage::Repairing | Stage::Asking { .. }));
     }
 
-    /// Records that the claim is lost, or is back.
+    /// Records that the claim is lost, or that it has reappeared.
     fn follow_claim(&mut self, run: &Run<'_, '_>, points: &mut Points) -> Option<Stage> {
         let recorded = &run.record.inspections;
         let is_emptied = run.record.is_emptied();
@@ -179,7 +180,8 @@ impl Inspections {
         }
     }
 
-    /// Records the defects that lanes have hit, so that their repair does not have to wait for a whole inspection.
+    /// Records the defects that lanes have encountered, so that the repair does not have to wait for a whole
+    /// inspection.
     fn follow_alarms(&mut self, run: &Run<'_, '_>, points: &mut Points) -> Option<Stage> {
         let mut found = None;
         for (lane, alarm) in self.roots.take_alarms() {
@@ -236,8 +238,7 @@ impl Inspections {
             }
             Stage::Running { job, controls, verified_at } => {
                 // Delete nothing during a verification. The sweep could delete restore points that the verification is
-                // still reading, and would not know about the suspect objects that the verification has found most
-                // recently.
+                // still reading, and would not know about the verification's latest suspect objects.
                 let is_verifying = self.verification.is_some() && *verified_at == 0;
                 let is_safe =
                     !is_damaged(record) && !is_verifying && run.cx.fitness.is_clock_confirmed;
@@ -446,7 +447,7 @@ fn is_due(run: &Run<'_, '_>) -> bool {
     record.points.newest.is_some() && is_old
 }
 
-/// An ordinary inspection, with the roots that the lanes have reported since this time.
+/// An ordinary inspection. It uses the roots that the lanes have reported since this time.
 fn inspection(
     run: &Run<'_, '_>,
     roots: &Roots,
@@ -454,8 +455,8 @@ fn inspection(
     controls: &Rc<Controls>,
 ) -> Inspection {
     let record = run.record;
-    // In release 0.4.0, when the loss of a pack was accepted, the pack's records that were still on disk were uploaded
-    // again before the bucket was declared intact. Such a pack therefore needs no repair.
+    // When a pack's loss was accepted under release 0.4.0, any of its records that were still on disk were uploaded
+    // again. Only then was the bucket declared intact. Such a pack therefore needs no repair.
     controls.trusts_accepted.set(!run.may_repair() && record.may_evict());
     Inspection {
         bucket: run.bucket(),

@@ -1,4 +1,5 @@
-//! The bucket keeper runs on shard 0, and does the work that the bucket's record in the metadata calls for.
+//! The bucket keeper runs on shard 0, and does the bucket's background work, as directed by the bucket's record in the
+//! metadata.
 //!
 //! | file | work | done by |
 //! | --- | --- | --- |
@@ -8,8 +9,8 @@
 //! | `inspections` | checks the objects, has the lanes repair them, and deletes unused ones | the controller leader |
 //! | `roots`, `findings` | asks the lanes for their roots, and evaluates the defects | the controller leader |
 //!
-//! Each result becomes a change to the record, which is re-proposed until the record shows it. Nothing else outlives
-//! the leadership. The lanes upload on their own; see `log/src/tier/`.
+//! Each result becomes a change to the record. The change is re-proposed until it appears in the record. Nothing else
+//! outlives the leadership. The lanes upload on their own; see `log/src/tier/`.
 
 mod attach;
 mod findings;
@@ -34,7 +35,7 @@ use points::Points;
 use super::state::Controller;
 use crate::Cx;
 
-/// Time after which a change that the record does not show is proposed again.
+/// If a change has not appeared in the record after this time, it is proposed again.
 const REPROPOSE: Nanos = Nanos::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -84,7 +85,7 @@ struct Run<'a, 'b> {
     requests: &'a mut KeeperRequests,
 }
 
-/// A change that is proposed every [`REPROPOSE`] until the record shows it, since a proposal may be lost.
+/// A change that is proposed every [`REPROPOSE`] until it appears in the record, since a proposal may be lost.
 #[derive(Debug)]
 struct Proposal {
     change: BucketChange,

@@ -3,8 +3,8 @@
 //! ```text
 //! Waiting ─ Checking the claim ─ Cutting all lanes ─ Numbering ─ Storing the restore point ─ Recording ─ Waiting
 //! ```
-//! The restore point's number is committed after the cut, so the metadata from that moment includes every topic with
-//! records in the cut.
+//! The restore point's number is committed after the cut, so the metadata at the time of that commit includes every
+//! topic that has records in the cut.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,8 +39,8 @@ pub const CLAIM_MISSING: &str = "the claim of this cluster is missing or damaged
 pub(super) struct Points {
     stage: Stage,
     retry: Retry,
-    /// Whether this leader has confirmed that the cluster still owns the bucket. A new leader always checks, so a
-    /// cluster that was started from outdated data directories detects that at startup.
+    /// Whether this leader has confirmed that the cluster still owns the bucket. A new leader always checks, so if a
+    /// cluster is started from outdated data directories, this is detected at startup.
     is_checked: bool,
     claim: ClaimState,
 }
@@ -55,7 +55,7 @@ pub(super) enum ClaimState {
     /// inspection has to follow.
     Rewritten,
     MissingSince(Monotonic),
-    /// The claim has been missing for too long for this to be a transient error.
+    /// The claim has been missing for so long that the cause cannot be a transient error.
     Lost,
 }
 
@@ -96,7 +96,7 @@ struct Cut {
     void: Option<LaneId>,
     send_at: Monotonic,
     deadline: Monotonic,
-    /// The time and the metadata version from before any lane took its cut.
+    /// The time and the metadata version, both recorded before any lane took its cut.
     time: Wall,
     version: u64,
 }
@@ -115,7 +115,8 @@ impl Points {
         state
     }
 
-    /// Called when other work has found the claim missing, so that the next check does not wait for a restore point.
+    /// Called when other work has found the claim missing. The next check then runs without waiting for a restore
+    /// point.
     pub fn doubt_claim(&mut self) {
         self.is_checked = false;
         // Abandon the attempt, because a lane that cannot find the claim would keep the `Prepare` step waiting for
@@ -204,7 +205,7 @@ impl Points {
         })
     }
 
-    /// Fails if another cluster writes to the bucket, or the bucket is not the one that was claimed.
+    /// Fails if another cluster writes to the bucket, or if the bucket is not the one that was claimed.
     fn check_ownership(&mut self, run: &mut Run<'_, '_>, look: Look) -> Result<(), String> {
         if let Standing::Superseded { generation } = look.standing {
             return Err(supersede(run, Successor::Claim { generation }));
@@ -233,8 +234,8 @@ impl Points {
 }
 
 fn is_due(run: &Run<'_, '_>) -> bool {
-    // A restore finds restore points by their times, so a broker with a wrong clock must not take one. That broker soon
-    // gives up its leadership.
+    // A restore finds restore points by their times, so a broker with a wrong clock must not create a restore point.
+    // That broker soon gives up its leadership.
     if run.cx.fitness.is_clock_wrong {
         return false;
     }
@@ -269,7 +270,7 @@ fn look(run: &Run<'_, '_>) -> Job<Result<Look, BucketError>> {
     })
 }
 
-/// Gives up the bucket to a successor. The proposal needs no retry: if the proposal is lost, the next attempt detects
+/// Hands the bucket over to a successor. The proposal needs no retry: if the proposal is lost, the next attempt detects
 /// the successor again, from the same evidence or from a later restore point.
 fn supersede(run: &mut Run<'_, '_>, by: Successor) -> String {
     run.propose(BucketChange::Superseded { generation: run.record.generation, by });
@@ -306,7 +307,7 @@ impl Cut {
 
     fn on_answer(&mut self, lane: LaneId, message: CutMessage) {
         match (self.step, message) {
-            // Once a lane has stored its part, it no longer matters if that lane abandons the attempt.
+            // If a lane abandons the attempt after it has stored its part, the attempt is unaffected.
             (_, CutMessage::Void) if !self.stored.contains_key(&lane) => self.void = Some(lane),
             (Some(CutStep::Store), CutMessage::Stored(point)) if self.pending.remove(&lane) => {
                 self.stored.insert(lane, point);

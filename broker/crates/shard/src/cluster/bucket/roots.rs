@@ -1,5 +1,5 @@
-//! Asks the lane leaders for their current roots, which the metadata does not have. The responses also carry their
-//! alarms and their repair progress.
+//! Asks the lane leaders for their current roots, which are not stored in the metadata. The responses also carry the
+//! lanes' alarms and repair progress.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const HURRIED_INTERVAL: Nanos = Nanos::from_millis(200);
 
 #[derive(Debug, Default)]
 pub(super) struct Roots {
-    /// When the last request was sent. This also serves as the attempt in the request's address.
+    /// When the last request was sent. This time also serves as the attempt number in the request's address.
     asked_at: Monotonic,
     /// Each lane's last response, with the time of its request.
     reports: BTreeMap<LaneId, (Monotonic, RootReport)>,
@@ -57,7 +57,7 @@ impl Roots {
         })
     }
 
-    /// The roots in the responses to requests sent since this time.
+    /// The lanes' roots, taken from responses to the requests that were sent since this time.
     pub fn since(&self, since: Monotonic) -> BTreeMap<LaneFolder, ObjectRef> {
         let fresh = self.reports.values().filter(|(at, _)| *at >= since);
         fresh.filter_map(|(_, report)| report.root).collect()

@@ -1,4 +1,5 @@
-//! Memory accounting for fetches. The client's account pays for the request while it waits, and then for its records.
+//! Memory accounting for fetches. The client's account pays first for the waiting request, and then for the records in
+//! the reply.
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Caller, FetchDialect, Refusal, SubFetchKind};
@@ -13,7 +14,7 @@ use super::{FetchJob, FetchWait, Fetches, READ_BYTES_MIN, cold};
 use crate::Cx;
 use crate::lanes::lane::ReadRole;
 
-/// Heap bytes of a fetch without its records.
+/// Heap bytes of a fetch, excluding its records.
 fn held_bytes(fetch: &Fetch) -> usize {
     512 + fetch.partitions.len() * 96
 }
@@ -40,8 +41,8 @@ impl Fetches {
         let takes_batches = dialect.sub_fetch() != SubFetchKind::Ahead;
         let bytes_max = if takes_batches { FETCH_BYTES_MAX } else { u32::MAX };
         fetch.bytes_max = fetch.bytes_max.clamp(1, bytes_max);
-        // Cap the minimum at half of what the reply can hold, because batches rarely fill a reply to the last byte.
-        // Round up, because a fetch with a minimum of 0 bytes would never wait.
+        // Cap the fetch's minimum size at half of the reply's capacity, because batches rarely fill a reply to the last
+        // byte. Round up, because a fetch with a minimum of 0 bytes would never wait.
         let limits = fetch.partitions.iter().map(|wanted| wanted.bytes_max);
         let reachable_bytes = limits.fold(0, u32::saturating_add).clamp(1, fetch.bytes_max);
         fetch.bytes_min = fetch.bytes_min.min(reachable_bytes.div_ceil(2));
@@ -91,7 +92,7 @@ impl FetchJob {
         if has_only_reserve && is_cold() { 0 } else { room.saturating_sub(self.bytes) }
     }
 
-    /// Counts the batches of a read against the budget before they arrive.
+    /// Charges the budget for a read's batches before they arrive.
     pub(super) fn reserve_for_read(&mut self, cx: &mut Cx<'_>, bytes: usize) {
         self.read_bytes += bytes;
         self.loan.set(self.loan.bytes() + bytes);

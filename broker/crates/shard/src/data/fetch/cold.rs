@@ -2,8 +2,8 @@
 //!
 //! A pass takes the batches that the logs have already loaded, and never waits for one. At the end of the pass, each
 //! log receives all of its cold partitions together and starts loads for them. A fetch that already has records is
-//! answered in the meantime, and the next fetch finds the loaded batches. A fetch without records becomes a long poll,
-//! and a finished load wakes it just as a new record would.
+//! answered while the loads run, and the next fetch finds the loaded batches. A fetch without records becomes a long
+//! poll, which wakes up when a load finishes or a new record arrives.
 
 use corelog_api::{FetchDialect, SubFetchKind};
 use corelog_base::io::jobs::JobId;
@@ -17,8 +17,8 @@ use crate::step::work::cost;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// After this many attempts, a fetch issues its own disk read. Loads fail to serve a fetch this often only when memory
-/// is very short.
+/// After this many attempts, a fetch issues its own disk read. A fetch reaches this limit only when memory is very
+/// short.
 const ATTEMPTS_MAX: u8 = 3;
 
 /// The state of a fetch's cold reads.
@@ -28,7 +28,7 @@ pub(super) struct ColdReads {
     is_behind: bool,
     /// The loads that wake the fetch.
     awaited: Vec<AwaitedLoad>,
-    /// Number of passes that were run in the expectation of finding loaded batches.
+    /// Number of passes that expected to find loaded batches.
     attempts: u8,
     /// Whether the fetch skips waiting for loads, because another part of its request has records or the shard needs
     /// the fetch's memory.
@@ -105,8 +105,8 @@ impl FetchJob {
             cx.work.add(cost::bucket_read(bytes.into()));
         }
 
-        // A dedicated read needs neither the index nor space in the read-ahead cache, and it is the only kind of read
-        // that reports damage.
+        // A dedicated read needs neither the index nor space in the read-ahead cache, and only a dedicated read reports
+        // damage.
         let needs_own_read = loaded.is_none()
             && source == ColdSource::Disk
             && self.dialect.sub_fetch() == SubFetchKind::First
@@ -172,9 +172,8 @@ impl FetchHandler<'_> {
             return Some(PassEnd::Answer);
         }
 
-        // If the client has exceeded its read quota, the fetch becomes a long poll that ends no later than the
-        // throttling does. The fetch's last pass then starts the loads, provided that the client is back within its
-        // quota.
+        // If the client has exceeded its read quota, the fetch becomes a long poll that lasts at most until the
+        // throttling ends. If the client is then back within its quota, the fetch's last pass starts the loads.
         if let Err(paid_at) = admitted {
             job.deadline = job.deadline.min(paid_at);
             return Some(if job.is_due(cx) { PassEnd::Answer } else { PassEnd::Wait });
@@ -232,7 +231,7 @@ impl FetchHandler<'_> {
     }
 }
 
-/// Reports the fetch's progress to each log. Returns the loads that will deliver its next batches.
+/// Reports the fetch's progress to each log. Returns the loads that will deliver the fetch's next batches.
 ///
 /// If there is no `requester`, the client has exceeded its read quota, so no load is started.
 fn start_loads(

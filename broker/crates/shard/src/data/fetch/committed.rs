@@ -10,12 +10,12 @@ use corelog_protocol::message::AbortedRange;
 
 /// Bytes of an aborted range in a native reply.
 pub const RANGE_BYTES: usize = 32;
-/// Maximum number of aborted ranges per read. A read stops early rather than exceed it, so that a partition's ranges
-/// fit into a frame along with the partition's batches.
+/// Maximum number of aborted ranges per read. A read stops early to stay within this limit, so that a partition's
+/// ranges and batches fit into one frame.
 const RANGES_MAX: usize = 1_024;
 
-/// Trims a completed read, which consists of `bytes` bytes in the pieces starting at index `first`. Returns the number
-/// of bytes kept and their aborted ranges.
+/// Trims a completed read. The read consists of `bytes` bytes, in the pieces from index `first` onward. Returns the
+/// number of bytes kept, and the aborted ranges within those bytes.
 pub fn select(
     memory: &mut dyn Memory,
     log: &Log,

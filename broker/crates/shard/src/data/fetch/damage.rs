@@ -10,8 +10,8 @@ use corelog_protocol::ids::Offset;
 use super::{DamagedRead, FetchHandler};
 
 impl FetchHandler<'_> {
-    /// Adds the result of a read that hit damaged entries. `is_led_elsewhere` means that another replica has the
-    /// entries intact and serves them.
+    /// Adds the result of a read that hit damaged entries. `is_led_elsewhere` means that another replica has intact
+    /// copies of the entries and serves them.
     pub(crate) fn add_damaged(&mut self, damaged: DamagedRead, is_led_elsewhere: bool) {
         let DamagedRead { fetch, bounds, range, .. } = damaged;
         if !is_led_elsewhere {

@@ -2,10 +2,10 @@
 //!
 //! A fetch makes a pass over its partitions and reads each from its log. `cold.rs` handles those whose batches must be
 //! loaded from the disk or the bucket. In the rare case that a partition needs a dedicated read, the pass resumes after
-//! that read. `slices.rs` spreads a pass over thousands of partitions over several turns.
+//! that read. If a pass covers thousands of partitions, `slices.rs` splits it across several turns.
 //!
-//! If the pass found less than `bytes_min`, the fetch becomes a long poll: it is on the waiter list of each partition,
-//! and costs nothing until one of them grows, a load has batches, or the deadline passes.
+//! If the pass found less than `bytes_min`, the fetch becomes a long poll: it joins each partition's waiter list, and
+//! costs nothing until a partition grows, a load delivers batches, or the deadline passes.
 //!
 //! ```text
 //!       start ─▶ run_fetch ─▶ end_pass ─▶ finish_fetch
@@ -49,7 +49,8 @@ use crate::{Cx, LaneIndex};
 /// Minimum size of a disk read, in bytes.
 const READ_BYTES_MIN: usize = 256 << 10;
 
-/// Upper bounds for the control part of a reply, in bytes: for each partition, and for the rest.
+/// Upper bounds for the control part of a reply, in bytes. The first applies to each partition, and the second to the
+/// rest of the control part.
 const CONTROL_BYTES_PER_PARTITION: usize = 64;
 const CONTROL_BYTES: usize = 256;
 
@@ -81,19 +82,19 @@ struct FetchJob {
     waiting: FetchWait,
     /// Number of the current long poll. Waiter lists may still name an earlier long poll, which is then ignored.
     wait_number: u32,
-    /// Number of leading partitions whose waiter lists include the current long poll.
+    /// The current long poll is on the waiter lists of this many partitions, counted from the start of the request.
     awaited_count: usize,
     /// Role in which the current partition is read.
     read_role: ReadRole,
     /// Results of this pass, in the order of the request. The length is the index of the current partition.
     found: Vec<FetchedPartition>,
-    /// Bytes that the aborted ranges in `found` take in a native reply.
+    /// Bytes that the aborted ranges in `found` occupy in a native reply.
     range_bytes: usize,
     pieces: Vec<Piece>,
     bytes: usize,
     has_error: bool,
-    /// Set when an entry did not fit into the reply. The remaining partitions are skipped, because each of those reads
-    /// could be wasted.
+    /// Set when an entry did not fit into the reply. The remaining partitions are skipped, because reading them could
+    /// be wasted work.
     is_full: bool,
     /// Set if the pass has waited for the disk, in which case the partitions that it read earlier may have grown.
     is_stale: bool,
@@ -132,7 +133,7 @@ impl FetchJob {
     }
 
     /// Whether this lane's leader redirects the reader to a follower in the reader's rack. Only a follower that has
-    /// kept up for a while is chosen, because a reader that a follower refuses has to come back to the leader.
+    /// kept up for a while is chosen, because the reader must come back to the leader if the follower refuses it.
     fn has_closer_follower(&self, cx: &Cx<'_>, lane: &Lane, partition: PartitionId) -> bool {
         let FetchDialect::Kafka { rack: Some(rack), .. } = &self.dialect else { return false };
         let follower = cx.view.follower_node_in_rack(partition, rack);
@@ -271,7 +272,7 @@ impl FetchHandler<'_> {
             return Some(ReadPlan::Redirect(bounds));
         }
 
-        // The client may already have read further from the leader than this lagging follower has.
+        // This follower may be lagging, and the client may already have read past the follower's end from the leader.
         let is_beyond_follower =
             job.read_role == ReadRole::Follower && wanted.offset > bounds.high_watermark;
 
@@ -523,11 +524,11 @@ impl FetchHandler<'_> {
                 bounds.is_none_or(|bounds| bounds.high_watermark != found.committed_end)
             });
 
-        // A long poll holds no records, because they would pin their buffers. The next pass reads the records again.
+        // A long poll holds no records, because records pin their buffers. The next pass reads the records again.
         for piece in job.pieces.drain(..) {
             cx.memory.release(piece.slot);
         }
-        // Commits between the slices of this pass have been subtracted already.
+        // Bytes that were committed between the slices of this pass have already been subtracted.
         job.missing_bytes = job.missing_bytes.saturating_sub(job.bytes as u64);
         job.bytes = 0;
         job.range_bytes = 0;
@@ -548,7 +549,8 @@ impl FetchHandler<'_> {
         self.enter_waiter_lists(id, count);
     }
 
-    /// Lets commits to the first `count` partitions of a fetch count towards its `bytes_min`.
+    /// Adds a fetch to the waiter lists of its first `count` partitions, so that commits to them count towards
+    /// `bytes_min`.
     fn enter_waiter_lists(&mut self, id: JobId, count: usize) {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
         let waiter = Waiter { fetch: id, wait_number: job.wait_number };
@@ -674,7 +676,7 @@ impl Fetches {
         self.ready.demand()
     }
 
-    /// Takes the fetch that runs next.
+    /// Dequeues the next fetch to run.
     #[inline]
     pub fn begin_turn(&mut self, cx: &mut Cx<'_>) -> Option<(Turn, JobId)> {
         self.ready.begin(cx, |id| self.jobs.get(*id).map(|job| job.loan.account().clone()))

@@ -1,4 +1,4 @@
-//! Spreads a pass over thousands of partitions over several turns.
+//! Splits a pass across several turns if it covers thousands of partitions.
 //!
 //! A partition may grow between two slices, after the pass has read it. At the end of each slice, the fetch therefore
 //! joins the waiter lists of the slice's partitions, as a long poll does.
@@ -18,8 +18,8 @@ impl FetchHandler<'_> {
     pub(super) fn yield_pass(&mut self, cx: &mut Cx<'_>, id: JobId) {
         let Some(job) = self.fetches.jobs.get_mut(id) else { return };
 
-        // The account's other fetches run in the meantime, and must not take the memory needed for the records found so
-        // far.
+        // The account's other fetches run in the meantime. They must not use up the memory that this fetch needs for
+        // the records it has already found.
         job.reserve_for_read(cx, job.bytes);
 
         // Join the waiter lists even if the fetch's reply is due, because the fetch may still end up waiting for a

@@ -87,7 +87,7 @@ impl ParticipantHandler<'_> {
         })
     }
 
-    /// Takes over the work that an earlier leader or an abandoned write left unfinished.
+    /// Takes over the unfinished work of an earlier leader or of an abandoned write.
     pub(super) fn adopt_unfinished(
         &mut self,
         cx: &mut Cx<'_>,
@@ -152,8 +152,8 @@ impl ParticipantHandler<'_> {
         let has_end = transaction.is_some_and(|found| found.outcome.is_some());
 
         // Rule 2: append `End` even if no transaction is open here. This leader may have been deposed, and its
-        // successor may have records of the transaction. Only committing an entry proves that this replica is still the
-        // leader.
+        // successor may have records of the transaction. This replica can prove that it is still the leader only by
+        // committing an entry.
         if !has_end {
             append_entry(
                 cx,
@@ -214,7 +214,7 @@ impl ParticipantHandler<'_> {
             });
             // A deleted partition needs no marker.
             if !matches!(result, Err(AppendError::UnknownPartition)) {
-                // The marker makes the whole transaction readable, so it completes every long poll.
+                // The marker makes the whole transaction readable, so every long poll completes.
                 lane.push_own_batch(
                     partition,
                     &halt_unless_appended(result)?,

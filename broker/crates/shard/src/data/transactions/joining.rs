@@ -1,7 +1,7 @@
 //! Queues a producer's writes, in order, until the lane has joined their transaction.
 //!
-//! A lane appends nothing until the coordinator has durably listed it (rule 6), so every open transaction eventually
-//! gets a decision.
+//! A lane appends nothing until the coordinator has durably listed the lane in the transaction (rule 6), so every open
+//! transaction eventually gets a decision.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -67,14 +67,14 @@ pub(super) struct WriteQueue {
     writes: VecDeque<WaitingWrite>,
     /// The outstanding request to the coordinator.
     asked: Option<Question>,
-    /// Whether the oldest write had to wait only because another principal's atomic write was using the same producer
-    /// id. If so, this queue's write is the next to use the id.
+    /// Whether the oldest write was blocked only by another principal's atomic write with the same producer id. If so,
+    /// this queue's write is the next to use the id.
     is_passed_over: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Question {
-    /// Identifies this request, so that its refusal can be distinguished from the refusal of an earlier request.
+    /// Identifies this request, so that a refusal of this request cannot be confused with a refusal of an earlier one.
     token: u64,
     again_at: Monotonic,
 }
@@ -82,7 +82,7 @@ struct Question {
 #[derive(Debug)]
 pub(super) struct WaitingWrite {
     join_request: JoinRequest,
-    /// The partition by which the coordinator refers to this lane.
+    /// The partition that the coordinator uses to identify this lane.
     partition: PartitionId,
     until: Monotonic,
     held_bytes: usize,
@@ -154,7 +154,7 @@ impl WaitingWrite {
             && matches!(&self.work, Work::Job(job) if !job.has_begun_atomic())
     }
 
-    /// Finishes a write. If a refusal is given, the caller has not received a reply yet.
+    /// Finishes a write. Pass a refusal only if the write's caller has not received a reply yet.
     pub fn finish(self, cx: &mut Cx<'_>, connections: &mut Connections, refusal: Option<Refusal>) {
         cx.release(self.held_bytes);
         let (caller, refusal) = match self.work {
@@ -204,7 +204,7 @@ impl Participants {
         }
     }
 
-    /// Queues the transactional batch of a produce request, and takes over the reference to its slot.
+    /// Queues a produce request's transactional batch, and takes over the reference to the batch's slot.
     pub(in crate::data) fn push_batch(
         &mut self,
         cx: &mut Cx<'_>,
@@ -280,8 +280,8 @@ impl Participant {
         let Some(queue) = self.queues.get_mut(&writer) else { return };
         queue.is_passed_over |= is_passed_over;
 
-        // Do not join while a decision for this producer is waiting for its `End` to be appended, because that decision
-        // could end the very transaction being joined.
+        // Do not join while an earlier decision for this producer has no `End` entry yet. That decision could end the
+        // very transaction that the lane is about to join.
         let transactions = lane.log().transactions();
         let has_pending_decision =
             self.decisions.iter().any(|decision| decision.producer == producer.id);
@@ -356,7 +356,7 @@ impl ParticipantHandler<'_> {
     ) {
         let Some(mut queue) = participant.queues.remove(&writer) else { return };
         while let Some(write) = queue.writes.front_mut() {
-            // The inspection may take a long time, so do it first, before the write holds its producer id.
+            // The inspection may take a long time, so run it before the write locks its producer id.
             let is_new_atomic = write.is_new_atomic();
             let mut may_go = Ok(());
             if is_new_atomic && let Work::Job(job) = &mut write.work {
@@ -411,8 +411,8 @@ impl ParticipantHandler<'_> {
         }
     }
 
-    /// Appends a batch that has been waiting, or detects that it is already stored. In both cases the producer is
-    /// acknowledged in the same way as for any other batch.
+    /// Appends a batch that has been waiting, or detects that it is already stored. In both cases the batch is
+    /// acknowledged like any other.
     pub(super) fn append_waiting(
         &mut self,
         cx: &mut Cx<'_>,

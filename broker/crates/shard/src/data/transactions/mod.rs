@@ -1,7 +1,7 @@
 //! A lane's side of transactions: joining them, accepting their writes, and ending them.
 //!
 //! The durable state is in the log (`corelog_log::Transactions`). A [`Participant`] holds only the pending work, and
-//! lasts for one leadership:
+//! exists only until the leadership ends:
 //!
 //! | file | subject |
 //! | --- | --- |
@@ -10,8 +10,8 @@
 //! | `ending` | a decision, from `End` to `Done` and its confirmation |
 //! | `room` | each account's share of the lane's transaction table |
 //!
-//! The log may temporarily refuse any append, and a new leader may have any prefix of the entries. Each step therefore
-//! checks the log to see what is left to do, and is safe to repeat. The rules are numbered as in
+//! The log may temporarily refuse any append, and a new leader's log may contain any prefix of the entries. Each step
+//! therefore checks the log to see what is left to do, and is safe to repeat. The rules are numbered as in
 //! `broker/testing/model/TRANSACTIONS.md`.
 
 mod ending;
@@ -79,13 +79,15 @@ struct Participant {
     ready: BTreeSet<Writer>,
     /// Decisions whose `End` is not appended yet.
     decisions: VecDeque<Decision>,
-    /// The transactions between `End` and `Done`, each with the journals that have received its outcome so far.
+    /// The transactions that are between `End` and `Done`. Each maps to the journals that have already received its
+    /// outcome.
     endings: BTreeMap<ProducerId, Journals>,
     /// The replies that are waiting for a commit, oldest first.
     held: VecDeque<Held>,
 }
 
-/// Group and queue partitions, each with the offset up to which its journal must be appended to the log.
+/// Maps each group or queue partition to an offset. The partition's journal must be appended to the log up to that
+/// offset.
 #[derive(Debug, Default)]
 struct Journals(BTreeMap<PartitionId, Offset>);
 
@@ -121,7 +123,7 @@ impl From<Refusal> for Halt {
     }
 }
 
-/// The producer's transaction, if it accepts writes with this epoch, sender and kind.
+/// Returns the producer's transaction, if the transaction accepts writes with this epoch, sender and kind.
 pub(super) fn open_transaction<'a>(
     log: &'a Log,
     producer: ProducerEpoch,
@@ -195,14 +197,15 @@ impl Participants {
         self.tick_at
     }
 
-    /// Whether no requests are waiting here.
+    /// True if no requests are waiting here.
     pub fn is_idle(&self) -> bool {
         self.lanes
             .values()
             .all(|participant| participant.queues.is_empty() && participant.held.is_empty())
     }
 
-    /// Returns the participant for the lane's current leadership, and closes the participant of an earlier one.
+    /// Returns the participant for the lane's current leadership, and closes any participant from an earlier
+    /// leadership.
     fn follow_leadership(
         &mut self,
         cx: &mut Cx<'_>,
@@ -232,7 +235,7 @@ impl Participants {
     }
 }
 
-/// Transaction problems in the lanes that this shard leads, for the health check.
+/// Lists the transaction problems for the health check. Covers the lanes that this shard leads.
 pub(crate) fn faults(cx: &Cx<'_>, lanes: &Lanes) -> Vec<Fault> {
     let mut faults = Vec::new();
     for lane in
@@ -341,8 +344,8 @@ impl ParticipantHandler<'_> {
             participant.ready.extend(participant.queues.keys().cloned());
             self.adopt_unfinished(cx, lane, participant);
         }
-        // Ending a transaction unblocks the producer's next writes, and an atomic write in turn starts ending a
-        // transaction.
+        // Ending a transaction unblocks the producer's next writes, and an atomic write can in turn produce another
+        // transaction to end.
         self.advance_endings(cx, lane, participant);
         for writer in participant.take_ready() {
             self.advance_writes(cx, lane, participant, writer);

@@ -1,4 +1,4 @@
-//! An account's capacity in a lane's transaction table, and the health report when it runs out.
+//! Limits an account's share of a lane's transaction table, and reports a health problem when that share runs out.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ pub(in crate::data) fn require_room(
     }
 }
 
-/// Reports the account that has nearly used up its share of a lane, along with its largest topic.
+/// Reports the account that has nearly used up its share of a lane, and names the account's largest topic.
 pub(super) fn fault(cx: &Cx<'_>, lane: &Lane) -> Option<Fault> {
     let log = lane.log();
     let (owner, held) = log.transactions().crowding_owner(log.config())?;

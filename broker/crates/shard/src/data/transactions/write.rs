@@ -1,10 +1,11 @@
 //! A write with several parts: job acceptances, group offsets, and batches.
 //!
 //! An atomic write is a whole transaction. The lane appends its `Join`, its parts and its `End` together, normally in
-//! one write group. That `End` is the decision, so a leader that finds the `Join` without it aborts (`ending.rs`).
+//! one write group. That `End` is the decision, so a leader that finds a `Join` without an `End` aborts the write
+//! (`ending.rs`).
 //!
 //! The records of an atomic write are checked before its `Join`, because from then on the write holds its producer id,
-//! which another principal may be waiting for.
+//! and another principal may be waiting for that id.
 
 use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::transaction::{Admission, Write};
@@ -62,7 +63,7 @@ pub(super) struct WriteJob {
     caller: Caller,
     /// The parts that are not yet in the log or in a journal. The lists are consumed from the back.
     rest: Write,
-    /// The coordinator partition of the group whose offsets this write commits.
+    /// If this write commits a group's offsets, the coordinator partition of that group.
     group_partition: Option<PartitionId>,
     journals: Journals,
     stage: Stage,
@@ -72,7 +73,7 @@ pub(super) struct WriteJob {
 /// The progress of the record check for an atomic write.
 #[derive(Clone, Copy, Debug)]
 enum Inspection {
-    /// Number of batches that have passed, counted from the end of the write's list.
+    /// Number of batches that have passed the check, counted from the end of the write's list.
     Passed(usize),
     Failed(Refusal),
 }
@@ -109,7 +110,7 @@ impl WriteJob {
 }
 
 impl ParticipantHandler<'_> {
-    /// Queues a write behind the earlier ones of its producer.
+    /// Queues a write behind its producer's earlier writes.
     pub fn on_write(&mut self, cx: &mut Cx<'_>, caller: Caller, sender: Subject, mut write: Write) {
         let group_partition = write
             .offsets
@@ -275,7 +276,7 @@ impl ParticipantHandler<'_> {
                     return Err(Halt::Blocked);
                 }
                 Stage::New => {
-                    // The write may be a retry, and must then get the first outcome without being applied again.
+                    // If the write is a retry, it must return the original outcome and must not be applied again.
                     let sent_before = job.rest.sent_before;
                     let partition = job.rest.batches.first().map(|batch| batch.partition);
                     let sender = join_request.sender.account();
@@ -356,7 +357,8 @@ impl ParticipantHandler<'_> {
         }
     }
 
-    /// Puts the remaining parts into the log. The batches come last, since the other parts are more likely to be refused.
+    /// Puts the remaining parts into the log. The batches come last, because the other parts are more likely to be
+    /// refused.
     fn write_parts(
         &mut self,
         cx: &mut Cx<'_>,
@@ -463,7 +465,7 @@ impl ParticipantHandler<'_> {
     }
 }
 
-/// Copies a batch of a write into a slot, which the caller must release.
+/// Copies one of a write's batches into a slot. The caller must release the slot.
 fn batch_of_part(
     cx: &mut Cx<'_>,
     sender: &Subject,

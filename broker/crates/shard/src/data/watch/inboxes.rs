@@ -18,10 +18,10 @@ use crate::step::loan::Loan;
 const INBOX_BYTES: usize = 512;
 const CHANGE_BYTES: usize = 12;
 
-/// Number of changes that a connection may accumulate even if its account has no capacity left.
+/// Number of changes that a connection may accumulate even if the connection's account has no capacity left.
 const CHANGES_MIN: usize = 64;
 
-/// The deadline of a request whose reply is ready.
+/// The deadline that a request is given once its reply is ready.
 const AT_ONCE: Monotonic = Monotonic(0);
 
 #[derive(Debug, Default)]
@@ -92,7 +92,7 @@ impl Inboxes {
             .unwrap_or_default()
     }
 
-    /// Parks a request at an open inbox that has no waiting request yet.
+    /// Parks a request in an inbox. The inbox must be open and must not hold another waiting request.
     pub fn wait(&mut self, conn: Conn, caller: Caller, until: Monotonic) {
         let inbox = self.by_conn.get_mut(&conn).expect("the inbox is open");
         assert!(inbox.waiting.is_none());
@@ -138,7 +138,7 @@ impl Inboxes {
         self.deadlines.first().map_or(Monotonic::NEVER, |(deadline, _)| *deadline)
     }
 
-    /// A connection whose request must be answered by this time.
+    /// Returns a connection whose request is due by `now`.
     pub fn first_due(&self, now: Monotonic) -> Option<Conn> {
         self.deadlines.first().filter(|(deadline, _)| *deadline <= now).map(|(_, conn)| *conn)
     }

@@ -34,7 +34,7 @@ use crate::step::loan::Loan;
 use crate::step::message::{ShardMessage, WatchMessage};
 use crate::wire::{Connections, rights};
 
-/// Maximum numbers of checks and of replies in one step. The remaining work continues in the next turn.
+/// Per-step limits on the number of checks and the number of replies. The remaining work continues in the next turn.
 const CHECKS_PER_STEP: usize = 1_024;
 const REPLIES_PER_STEP: usize = 64;
 
@@ -55,7 +55,7 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// The time at which [`WatchHandler::run`] has work, unless a partition changes first.
+    /// The next time at which [`WatchHandler::run`] will have work to do, unless a partition changes first.
     #[inline]
     pub fn next_run(&self) -> Monotonic {
         self.table.next_sweep().min(self.inboxes.next_reply())
@@ -75,7 +75,7 @@ pub(crate) struct WatchHandler<'a> {
     pub watches: &'a mut Watches,
 }
 
-/// Methods for the shard that has the connection.
+/// Methods for the shard that owns the connection.
 impl WatchHandler<'_> {
     pub fn on_request(&mut self, cx: &mut Cx<'_>, caller: Caller, watch: Watch) {
         let conn = caller.conn().expect("a watch is never forwarded");
@@ -214,9 +214,9 @@ impl WatchHandler<'_> {
     }
 }
 
-/// Methods for the shard that has the partition.
+/// Methods for the shard that owns the partition.
 impl WatchHandler<'_> {
-    /// Watches the partitions on which a fetch would wait, and reports the others immediately.
+    /// Starts watching each partition where a fetch would have to wait. Reports the other partitions immediately.
     fn add(&mut self, cx: &mut Cx<'_>, watcher: Watcher, loan: &Loan, watch: &Watch) {
         if !self.watches.table.has_room(cx, loan, &watch.partitions) {
             return self.send(cx, watcher.shard, WatchMessage::NoRoom { conn: watcher.conn });
@@ -242,8 +242,8 @@ impl WatchHandler<'_> {
         }
     }
 
-    /// Compares partitions with their state when their watches started: first the touched partitions, then those in the
-    /// sweep.
+    /// Compares each partition's current state with its state at the start of the watch. Checks the touched partitions
+    /// first, and then those in the sweep.
     fn report_changes(&mut self, cx: &mut Cx<'_>) {
         let mut by_shard = BTreeMap::<ShardId, Vec<(Conn, PartitionId)>>::new();
         let mut checks = 0;
@@ -286,7 +286,8 @@ impl WatchHandler<'_> {
     }
 }
 
-/// Heap bytes of added partitions in transit to another shard. They count against the sender's budget.
+/// Heap bytes of the added partitions while they are in transit to another shard. These bytes count against the
+/// sender's budget.
 fn transit_bytes(watch: &Watch) -> usize {
     size_of::<ShardMessage>() + watch.partitions.capacity() * size_of::<WatchedPartition>()
 }

@@ -1,8 +1,8 @@
 //! This shard's watched partitions, each with its watchers.
 //!
-//! A commit, the end of a role or a deletion marks a partition as touched, and it is then checked in the same step. In
-//! addition, a periodic sweep checks all watched partitions, so no kind of change can be missed. The cost of a sweep
-//! does not depend on the number of watchers.
+//! A partition is marked as touched when records are committed, when the replica's role ends, or when the partition is
+//! deleted. A touched partition is checked in the same step. In addition, a periodic sweep checks all watched
+//! partitions, so no kind of change can be missed. The cost of a sweep does not depend on the number of watchers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -33,7 +33,7 @@ pub(super) struct Watcher {
     pub conn: Conn,
 }
 
-/// The state that determines the reply to a fetch at the end of a partition.
+/// The state that determines the reply when a client fetches from the end of a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct ReadState {
     pub lane: LaneIndex,

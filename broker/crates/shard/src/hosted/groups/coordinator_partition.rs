@@ -1,4 +1,4 @@
-//! The group coordinator of one coordinator partition as a hosted state machine, and its admission rules for requests.
+//! Runs one coordinator partition's group coordinator as a hosted state machine, and decides which requests to admit.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,8 @@ const NOT_COMMITTED: Refusal = Refusal::new(
 
 pub type CoordinatorPartition = Host<Coordinator>;
 
-/// The callers of the parked requests that still need a result. A coordinator's reply to any other caller is dropped.
+/// The callers whose requests are parked and still need a result. If the coordinator replies to any other caller, the
+/// reply is dropped.
 pub type Parked = BTreeSet<Caller>;
 
 impl StateMachine for Coordinator {
@@ -74,8 +75,8 @@ pub fn continue_load(
     let Serving { machine: coordinator, journal, .. } =
         host.serving().expect("the replay is complete");
     cx.counters.group_loads += 1;
-    // Extend the sessions, because the previous leader may have kept renewing them until it noticed that it had lost
-    // its quorum.
+    // Extend the sessions, because the previous leader may have kept renewing them until it noticed the loss of its
+    // quorum.
     let deposed = Nanos(lane.leader().map_or(0, |_| QUORUM_LOST_AFTER_NS));
     let reconnect = Nanos::from_millis(context.settings.reconnect_grace_ms.into());
     coordinator.start(context, deposed.max(reconnect));
@@ -111,8 +112,8 @@ pub fn execute(
     if let Some(refusal) = journal_refusal(coordinator, journal, appender, &account)
         .or((!cx.can_hold(0)).then_some(OVERLOADED))
     {
-        // The journal cannot grow, because the log refuses it or memory is short. Only heartbeats that renew a session
-        // are still accepted, so that members keep their sessions.
+        // The journal cannot grow, because the log refuses appends or memory is short. Only heartbeats that renew a
+        // session are still accepted, so that members keep their sessions.
         if renewed_epoch.is_none() {
             return Err(refusal);
         }
@@ -154,8 +155,8 @@ pub fn execute_kafka(
         host.serving().ok_or(LOADING)?;
     let account = context.subject.account();
 
-    // The epoch of a member that is staying in the group, and whether its heartbeat carries values that must be
-    // persisted.
+    // Track the member's epoch if the member is staying in the group. Also track whether its heartbeat carries values
+    // that must be persisted.
     let mut renewed_epoch = None;
     let mut has_settings = false;
     if let Some(heartbeat) = request.heartbeat() {
@@ -191,8 +192,8 @@ pub fn execute_kafka(
         {
             return Ok(result.ok().map(Reply::from));
         }
-        // A Kafka client gives up when it is told that a limit is reached. This shortage is temporary, so report its
-        // cause instead.
+        // A Kafka client gives up on a limit error. This shortage is temporary, so report the cause of the shortage
+        // instead.
         (Err(error), Some(refusal)) if error.code == ErrorCode::LimitReached => {
             return Err(refusal);
         }
@@ -215,7 +216,7 @@ fn execute_classic(
     let Serving { machine: coordinator, journal, appender, replies } =
         host.serving().ok_or(LOADING)?;
     let account = context.subject.account();
-    // Heartbeats are accepted even while the log refuses the journal or memory is short, so that members keep their
+    // Heartbeats are accepted even while the log refuses appends or memory is short, so that members keep their
     // sessions.
     let is_heartbeat = matches!(request, ClassicRequest::Heartbeat(_));
     cx.counters.group_heartbeats += u64::from(is_heartbeat);
@@ -243,8 +244,7 @@ fn execute_classic(
     hold(cx, replies, journal, caller, Ok(KafkaGroupReply::Classic(reply).into())).map(|()| None)
 }
 
-/// Holds the replies to parked requests until they are committed. Must be called after every call that may change a
-/// group.
+/// Holds the replies to parked requests until the commit. Must be called after every operation that may change a group.
 pub fn hold_answers(
     host: &mut CoordinatorPartition,
     parked: &mut Parked,
@@ -298,7 +298,8 @@ fn hold(
     Ok(())
 }
 
-/// Returns the member's epoch if the request is a heartbeat that neither joins nor changes the subscription.
+/// Returns the member's epoch if the request is a heartbeat that does not join the group and does not change the
+/// subscription.
 fn epoch_of_plain_heartbeat(request: &GroupRequest) -> Option<i32> {
     let GroupRequest::Heartbeat(heartbeat) = request else { return None };
     let is_plain = heartbeat.subscription.is_none() && heartbeat.epoch != GroupHeartbeat::JOIN;

@@ -2,8 +2,8 @@
 //! `corelog_coordinator::group`.
 //!
 //! The coordinator partitions are those of the internal topic `__groups`. A partition's host is created as soon as the
-//! shard becomes its leader, because sessions must expire even if no request arrives. This file runs the hosts, and
-//! `coordinator_partition` executes requests.
+//! shard becomes the partition's leader, because sessions must expire even if no request arrives. This file runs the
+//! hosts, and `coordinator_partition` executes requests.
 
 mod coordinator_partition;
 
@@ -34,9 +34,9 @@ use crate::lanes::partitions::Partitions;
 use crate::wire::Connections;
 use crate::{Cx, LaneIndex};
 
-/// Interval at which new coordinator partitions are loaded, idle groups are swept, and overdue replies fail.
+/// Interval at which the shard loads new coordinator partitions, sweeps idle groups, and fails overdue replies.
 const TICK: Nanos = Nanos::from_millis(200);
-/// The subscriptions of a classic group may take an eighth of the shard's budget, within these bounds. Each rebalance
+/// A classic group's subscriptions may use an eighth of the shard's budget, clamped to these bounds. Each rebalance
 /// writes all subscriptions, and that write must be committed before a held reply times out.
 const CLASSIC_BYTES_MIN: usize = 4 << 20;
 const CLASSIC_BYTES_MAX: usize = 32 << 20;
@@ -56,9 +56,11 @@ pub(crate) struct Groups {
     /// do here.
     is_busy: bool,
     tick_at: Monotonic,
-    /// Number of the first coordinator partition that the last step had no time for. The next step starts there.
+    /// Number of the first coordinator partition that the last step skipped for lack of time. The next step starts
+    /// there.
     deferred_number: Option<usize>,
-    /// When a replay or a deferred coordinator partition has to continue, if that is before the next tick.
+    /// The time at which a replay or a deferred coordinator partition must continue, if that time is before the next
+    /// tick.
     continue_at: Option<Monotonic>,
     /// Total time by which ticks were late. It is subtracted from the session clock, so that session timers do not
     /// advance while the process is paused.
@@ -67,7 +69,7 @@ pub(crate) struct Groups {
     budget: WorkBudget,
     /// The coordinator partition that got the last time slice. The partitions are served round-robin.
     last_served: PartitionId,
-    /// Open connections, including those of other shards, on which a heartbeat has arrived.
+    /// The open connections that have carried a heartbeat, including connections on other shards.
     member_connections: BTreeSet<ConnectionId>,
     /// Member connections that have closed since the last tick. A single scan over the members handles them all.
     closed_connections: BTreeSet<ConnectionId>,
@@ -75,7 +77,7 @@ pub(crate) struct Groups {
     held_bytes: usize,
 }
 
-/// A list of groups, by name, and their problems for the health check.
+/// A list of groups sorted by name, together with their problems for the health check.
 #[derive(Debug, Default)]
 pub(crate) struct GroupsReport {
     pub summaries: Vec<GroupSummary>,
@@ -110,8 +112,8 @@ impl Groups {
         self.partitions.get(number as usize).copied()
     }
 
-    /// Whether this is a coordinator partition for groups or for transactional ids. The partition ids of each kind are
-    /// consecutive.
+    /// Whether this is a coordinator partition for groups or for transactional ids. Each of the two kinds has
+    /// consecutive partition ids.
     #[inline]
     pub fn is_coordinator_partition(&self, partition: PartitionId) -> bool {
         matches!(self.partitions[..], [first, .., last] if (first..=last).contains(&partition))
@@ -147,7 +149,7 @@ impl Groups {
             });
             self.last_served = id;
             cx.counters.group_slices += 1;
-            // Mark the groups as busy, so that the end of the step accounts for the memory that they have allocated.
+            // Mark the groups as busy, so that the end of the step counts the memory that the groups have allocated.
             self.is_busy = true;
         }
 
@@ -156,7 +158,7 @@ impl Groups {
         self.budget.set_backlog(self.hosts.values().any(|host| host.machine().has_waiting()));
     }
 
-    /// Accounts for the pattern matching and assignment work that a request caused.
+    /// Counts the work that a request caused in pattern matching and in assignment.
     fn count_request(&self, cx: &mut Cx<'_>, caller: Caller, sender: &Subject) {
         let units = self.count_work(cx);
 
@@ -185,8 +187,8 @@ impl Groups {
         sum
     }
 
-    /// Reports the groups after the name `after` in the coordinator partition with this number, if this shard
-    /// coordinates them.
+    /// Reports the groups whose names sort after `after` in the coordinator partition with this number. Reports no
+    /// groups unless this shard coordinates them.
     pub fn report(&self, cx: &Cx<'_>, host: u32, after: &str, count_max: usize) -> GroupsReport {
         let mut report = GroupsReport::default();
         let Some(coordinator) = self.coordinator(host) else { return report };
@@ -209,7 +211,7 @@ impl Groups {
         }
     }
 
-    /// The coordinator for the coordinator partition with this number, once it has been replayed.
+    /// Returns the coordinator for the coordinator partition with this number, once the partition has been replayed.
     fn coordinator(&self, number: u32) -> Option<&Coordinator> {
         self.hosts
             .get(&self.coordinator_partition(number)?)
@@ -217,7 +219,7 @@ impl Groups {
             .map(CoordinatorPartition::machine)
     }
 
-    /// Called when a disk read for a loading coordinator partition completes.
+    /// Called when a disk read completes for a coordinator partition that is loading.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -233,7 +235,7 @@ impl Groups {
         pieces.into_iter().for_each(|piece| cx.memory.release(piece.slot));
     }
 
-    /// Returns a lane in which a loading coordinator partition has hit a corrupt entry since the last call.
+    /// Returns a lane in which a coordinator partition's replay has hit a corrupt entry since the last call.
     pub fn take_damaged_lane(&mut self, now: Monotonic) -> Option<LaneIndex> {
         let mut hosts = self.hosts.values_mut();
         hosts.find_map(|host| host.take_damage(now).then(|| host.leadership().lane))
@@ -241,8 +243,8 @@ impl Groups {
 
     fn context<'a>(&self, cx: &Cx<'_>, view: &'a View) -> Context<'a> {
         let (usage, settings) = (self.usage(), cx.config.groups);
-        // If a tick is overdue, the process was paused and members could not reach it. So the session clock does not
-        // advance past the time at which the tick was due.
+        // If a tick is overdue, the process was paused and members could not reach it. The session clock therefore
+        // stops at the time at which the tick was due.
         let monotonic = Monotonic(cx.now.monotonic.min(self.tick_at).0 - self.paused.0);
         Context {
             now: Now { monotonic, ..cx.now },
@@ -363,8 +365,8 @@ impl GroupsHandler<'_> {
     }
 
     /// Lets a transaction change the state of a coordinator partition, and appends the change if the log has space.
-    /// Returns the end offset of the journal. `is_required` means that the change ends a transaction, so it cannot be
-    /// refused for lack of resources.
+    /// Returns the end offset of the journal. `is_required` means that the change ends a transaction, so the change
+    /// cannot be refused for lack of resources.
     pub fn change_for_transaction(
         &mut self,
         cx: &mut Cx<'_>,
@@ -404,7 +406,7 @@ impl GroupsHandler<'_> {
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
         self.groups.hosts.values_mut().for_each(|host| host.cancel(cx, self.connections, callers));
         // Refuse the parked requests now. A rebalance may last for days, and a shard that has forwarded a request keeps
-        // it in memory until a result arrives.
+        // the request in memory until a result arrives.
         while let Some(&caller) = self.groups.parked.range(callers.range()).next() {
             self.groups.parked.remove(&caller);
             self.connections.refuse(cx, caller, CANCELED);
@@ -448,7 +450,7 @@ impl GroupsHandler<'_> {
             BTreeSet::new()
         };
 
-        // Only a tick visits idle coordinator partitions, so that they cost nothing in an ordinary step.
+        // Idle coordinator partitions are visited only on a tick, so they cost nothing in an ordinary step.
         let first = self.groups.deferred_number.take().unwrap_or(0);
         let mut step_bytes = 0;
         for number in (first..self.groups.partitions.len()).chain(0..first) {
@@ -501,8 +503,8 @@ impl GroupsHandler<'_> {
             is_deferred || self.groups.hosts.values().any(CoordinatorPartition::is_busy);
 
         // After a failover, or with a smaller budget, the groups can need more memory than the ledger's capacity. The
-        // excess is not counted against the budget, because it would block the shard's requests, including those that
-        // delete groups.
+        // excess is not counted against the budget, because counting it would block the shard's requests, even the
+        // requests that delete groups.
         let backlog_bytes: usize =
             self.groups.hosts.values().map(CoordinatorPartition::backlog_bytes).sum();
         let bytes = self.groups.usage().bytes.min(cx.ledgers.stored.capacity()) + backlog_bytes;
@@ -510,7 +512,7 @@ impl GroupsHandler<'_> {
         cx.release(std::mem::replace(&mut self.groups.held_bytes, bytes));
     }
 
-    /// Drops the coordinator when its leadership has ended, and creates one for a new leadership.
+    /// Drops the coordinator when its leadership has ended, and creates a new coordinator when a new leadership begins.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
         let leadership = Leadership::of(partition, self.partitions, self.lanes);
         let hosts = &mut self.groups.hosts;

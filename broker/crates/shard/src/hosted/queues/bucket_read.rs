@@ -1,4 +1,4 @@
-//! A queue's read of records that exist only in the bucket. It runs alongside the disk reads.
+//! Reads a queue's records that exist only in the bucket. This read runs alongside the disk reads.
 //!
 //! As long as the bucket responds, the delivery order is unaffected. If a read takes too long or keeps failing, the
 //! queue continues with the records on disk (I29). The read is retried until it succeeds.
@@ -22,8 +22,8 @@ pub struct BucketRead {
     begun_at: Monotonic,
     reader: Reader,
     /// The worker that began the read, and pays for it. The read continues even if that worker disconnects. Otherwise,
-    /// workers that open a new connection for each fetch would never receive an evicted job, nor learn that the bucket
-    /// is slow.
+    /// a worker that opens a new connection for each fetch would never receive an evicted job, and would never learn
+    /// that the bucket is slow.
     payer: Requester,
 }
 
@@ -40,7 +40,7 @@ impl BucketRead {
         self.begun_at + SLOW_AFTER <= now
     }
 
-    /// Polls the log, unless it was polled just now. Returns a reader with the result once there is one.
+    /// Polls the log, unless it was polled just now. Once the result is available, returns a reader that holds it.
     pub fn poll(
         &mut self,
         cx: &mut Cx<'_>,

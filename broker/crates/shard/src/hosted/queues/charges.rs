@@ -4,8 +4,8 @@
 //! records. The first worker then takes over the charge, because workers cause the retries, and because an admin may
 //! have created the queues for all teams.
 //!
-//! A queue may use as much as its account still has free, so an account's largest queue is the first to run out of
-//! memory.
+//! A queue may use as much memory as its account still has free, so an account's largest queue is the first to run out
+//! of memory.
 
 use corelog_api::Subject;
 use corelog_base::account::{Account, Charge, Use, share};
@@ -40,9 +40,9 @@ impl QueueCharges {
         }
     }
 
-    /// Called when a worker asks for jobs. The first worker's account takes over the queue's charges. The superuser
-    /// never takes them over. It may use the memory reserve, so the queue's other workers would no longer be limited by
-    /// any share.
+    /// Called when a worker asks for jobs. The first worker's account takes over the queue's charges. The superuser is
+    /// an exception, because it may use the memory reserve. If the superuser paid, no share would limit the queue's
+    /// other workers.
     pub fn on_worker(&mut self, worker: &Subject) {
         if self.payer == Payer::FirstWorker || *worker == Subject::Superuser {
             return;

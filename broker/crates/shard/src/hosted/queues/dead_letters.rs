@@ -1,7 +1,7 @@
 //! Copies rejected records to their dead-letter topic.
 //!
-//! The copy goes to a partition in the queue's own lane, before the journal record that finishes the original. So one
-//! commit covers both, and no crash leaves a finished record without its copy (decision 11).
+//! The copy is appended to a partition in the queue's own lane, ahead of the journal record that marks the original as
+//! finished. One commit therefore covers both, and no crash leaves a finished record without its copy (decision 11).
 //!
 //! | The dead-letter topic | The queue |
 //! | --- | --- |
@@ -11,8 +11,8 @@
 //! | does not exist, or opts in by the suffix `.dead` or by `errors.deadletterqueue.group.enable=true`, and has no key-ordered queue | asks the controller for a partition |
 //! | is any other topic | refuses it: adding a partition would move its keys |
 //!
-//! A configuration with such a topic is refused. If the topic changes later, the rejected records stay unfinished, and
-//! the queue reports a [`Stall`] until the topic or the queue is altered.
+//! A configuration is refused if it names a topic that the queue refuses. If the topic becomes unusable later, the
+//! rejected records stay unfinished, and the queue reports a [`Stall`] until the topic or the queue is altered.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,7 +67,7 @@ const DISK_FULL: &str = "the disk is full, and dead letters are new records: fre
 const FORBIDDEN: &str = "the user that configured the queue in this partition may not read its topic, or write or \
      create the dead-letter topic: alter the queue as a user with these rights";
 
-/// Checks that a topic can accept the dead letters of all partitions of `partition`'s topic.
+/// Checks that the named topic can accept dead letters from every partition in `partition`'s topic.
 pub fn check_topic(metadata: &State, partition: PartitionId, name: &str) -> Result<(), Refusal> {
     let Some(source) = metadata.topic_of(partition) else { return Ok(()) };
     let lanes: BTreeSet<_> = source.assignments.iter().map(|assignment| assignment.lane).collect();
@@ -96,7 +96,7 @@ pub fn check_group_configs(
     Ok(())
 }
 
-/// Returns the partition for a lane's dead letters, or `Ok(None)` if the controller has to add one.
+/// Returns the partition for a lane's dead letters, or `Ok(None)` if the controller must add that partition first.
 fn find_target(metadata: &State, name: &str, lane: LaneId) -> Result<Option<PartitionId>, Refusal> {
     let Some(topic) = metadata.topic(name) else { return Ok(None) };
     match topic.partition_in(lane) {
@@ -140,16 +140,18 @@ impl Stall {
     }
 }
 
-/// Writes the dead letters of the queues of one partition.
+/// Writes the dead letters for all queues in one partition.
 #[derive(Debug, Default)]
 pub struct DeadLetters {
-    /// Metadata changes that dead letters are waiting for. The shard takes and proposes them after each run.
+    /// Metadata changes that dead letters are waiting for. After each run, the shard takes these changes and proposes
+    /// them.
     pub changes: Vec<Change>,
     asked_at: Option<Monotonic>,
 }
 
 impl DeadLetters {
-    /// Copies the next rejected records of a queue, and finishes them. Asks for a partition if the lane has none.
+    /// Copies a queue's next rejected records, and marks them as finished. If the lane has no dead-letter partition,
+    /// requests one.
     pub fn write(
         &mut self,
         cx: &mut Cx<'_>,
@@ -168,7 +170,7 @@ impl DeadLetters {
         let name = queue.settings().dead_letter_topic.as_str();
         let now = cx.now.monotonic;
 
-        // The permissions on a share group's dead-letter topic were checked when its config was set.
+        // The permissions on a share group's dead-letter topic were checked when the group's config was set.
         let configs = view.state().group_configs(queue.name());
         let is_of_group =
             configs.and_then(|configs| configs.get(GroupConfigKey::DeadLetterTopic)) == Some(name);
@@ -210,8 +212,8 @@ impl DeadLetters {
             if bytes >= RECEIVE_BYTES || !appender.is_ready(lane) {
                 return false;
             }
-            // The dead letter may exceed the size limit, because the job may have filled a whole batch, or its topic
-            // may allow larger batches than the dead-letter topic does.
+            // The dead letter may exceed the size limit for two reasons. The job may have filled a whole batch, or the
+            // job's topic may allow larger batches than the dead-letter topic does.
             let batch = letter.batch(
                 &source.name,
                 index,
@@ -227,7 +229,8 @@ impl DeadLetters {
     }
 
     fn ask(&mut self, now: Monotonic, change: Change) {
-        // The backoff applies between runs. Within one run, all queues of the partition may ask for a partition.
+        // The backoff applies between runs. Within one run, each of this partition's queues may request a dead-letter
+        // partition.
         if !self.changes.is_empty() || self.asked_at.is_none_or(|at| at + ASK_PAUSE <= now) {
             self.asked_at = Some(now);
             self.changes.push(change);

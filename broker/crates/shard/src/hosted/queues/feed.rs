@@ -1,5 +1,5 @@
-//! Passes the entries of a read to a queue, up to the amount that one step may unpack. The queue requests the remaining
-//! entries again later.
+//! Feeds a queue with the entries that a read returned, but only as many as one step may unpack. The queue requests the
+//! remaining entries again later.
 //!
 //! For a costly batch, the helper thread extracts an excerpt. To the queue, this looks as if the log contained several
 //! short batches.
@@ -31,7 +31,7 @@ pub struct CostlyBatch {
     from: Offset,
     entry: EntryHeader,
     body: Vec<u8>,
-    /// Position of the batch's first record in its segment. See [`records_position`].
+    /// Position in the segment at which the batch's first record is stored. See [`records_position`].
     position: Option<u32>,
 }
 
@@ -47,9 +47,9 @@ pub struct BatchPart {
 enum Contents {
     Records {
         batch: Vec<u8>,
-        /// Position of the first of these records in its segment.
+        /// Position in the segment at which the first of these records is stored.
         position: Option<u32>,
-        /// The cost of copying the records, which is their size in memory.
+        /// The cost of copying the records. It equals their size in memory.
         work: u64,
     },
     /// The part's only record is too large for a queue.
@@ -81,7 +81,7 @@ pub fn feed(
             note.is_aborted
                 || log.aborted_range(context.partition, entry.base_offset, body).is_some()
         };
-        // Offsets skipped by a restore are not lost jobs.
+        // Offsets that a restore skipped do not count as lost jobs.
         let is_empty = body.len() == BATCH_HEADER_BYTES;
         if is_empty || BatchFlags::of(body).is_control() || is_aborted() {
             queue.on_void_batch(context, covered, entry.base_offset, Wall(entry.append_time));
@@ -110,7 +110,7 @@ pub fn feed(
     Ok(())
 }
 
-/// Position of a batch's first record in its segment. A compressed record has no position.
+/// Position in the segment at which a batch's first record is stored. A compressed record has no position.
 fn records_position(note: &EntryNote, body: &[u8]) -> Option<u32> {
     let is_plain = BatchView::check_header(body).ok()?.header().compression == Compression::None;
     is_plain.then_some(note.position? + (ENTRY_HEADER_BYTES + BATCH_HEADER_BYTES) as u32)
@@ -136,8 +136,8 @@ impl CostlyBatch {
         self.body.len()
     }
 
-    /// Creates the helper thread's task for this batch. The task detects a record above `record_bytes_max` itself,
-    /// because the queue would reject such a record only after reading all its headers.
+    /// Creates the helper thread's task for this batch. The task itself checks for a record larger than
+    /// `record_bytes_max`, because the queue would read all of that record's headers before rejecting it.
     pub fn into_task(self, queue: String, record_bytes_max: usize) -> (Task, Pending<BatchPart>) {
         let Self { from, entry, body, position } = self;
         let first_delta = from.0.saturating_sub(entry.base_offset.0) as u32;

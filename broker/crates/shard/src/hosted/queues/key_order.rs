@@ -1,10 +1,9 @@
 //! Maintains the `Topic::has_ordered_queue` flag in the metadata. While a topic has a key-ordered queue, the controller
 //! refuses changes that move keys to other partitions.
 //!
-//! The leader of partition 0 maintains the flag, because clients configure that partition first, so partition 0 has
-//! every queue. The flag is set before an ordered queue is created, and cleared once the removal of the last one is
-//! committed. If the leader crashes in between, the flag stays set, and the operator has to force any change that moves
-//! keys.
+//! Clients configure partition 0 first, so that partition has every queue. Its leader therefore maintains the flag. The
+//! flag is set before an ordered queue is created, and cleared once the last ordered queue's removal is committed. If
+//! the leader crashes in between, the flag stays set, and the operator has to force any change that moves keys.
 
 use corelog_api::Refusal;
 use corelog_api::refusal::RECOVERING;
@@ -13,7 +12,7 @@ use corelog_controller::{Change, Topic};
 
 /// Interval between requests to the controller.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
-/// How long a client has to retry its configuration request. After that, the flag is cleared again.
+/// The time that a client is given to retry its configuration request. After that, the flag is cleared again.
 const CREATION_WAIT: Nanos = Nanos::from_secs(10);
 
 const NOT_MARKED_YET: Refusal = Refusal {
@@ -31,7 +30,7 @@ pub struct KeyOrder {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Need {
     /// This leader has seen no ordered queue. If the flag is set, it stays set, because this leader may have been
-    /// deposed and missed a new queue.
+    /// deposed, and may therefore have missed a new queue.
     #[default]
     None,
     /// A client is waiting for the flag so that it can create its queue.
@@ -85,7 +84,7 @@ impl KeyOrder {
         Some(Change::TopicSetOrdered { topic: topic.id, is_ordered })
     }
 
-    /// Whether there is no flag to set or clear, provided that no queue is ordered by key.
+    /// Whether the flag needs no change, assuming that no queue is ordered by key.
     pub fn is_idle(&self) -> bool {
         self.need == Need::None
     }

@@ -1,7 +1,7 @@
 //! Runs the work queues of the partitions that this shard leads. The queue logic is in `corelog_coordinator::queue`.
 //!
-//! The first request for a partition creates its host, which replays the state partition. The host is dropped when the
-//! leadership ends, or after it has been unused for a while.
+//! The first request for a partition creates a host, and the host replays the state partition. The host is dropped when
+//! the leadership ends, or after a period without use.
 //!
 //! A partition's queues do their work in runs. A run is triggered by a request, a commit, a read or a deadline, and
 //! serves all requests since the previous run with one journal batch. Fetches and describe requests wait for the next
@@ -56,10 +56,10 @@ use crate::{Cx, LaneIndex};
 const TICK: Nanos = Nanos::from_millis(200);
 /// The tick interval while the journal is waiting for space in the log.
 const BUSY_TICK: Nanos = Nanos::from_millis(5);
-/// A host without requests and leases is dropped after this time.
+/// A host is dropped after this time if it has no requests and no leases.
 const UNUSED: Nanos = Nanos::from_secs(60);
-/// Replaces `UNUSED` when there is a large due-time index, which can only be rebuilt by reading all its records. A
-/// worker may connect only once a day.
+/// Replaces `UNUSED` when there is a large due-time index, because rebuilding the index requires reading all its
+/// records. The time is this long because some workers connect only once a day.
 const UNUSED_WITH_INDEX: Nanos = Nanos::from_secs(25 * 3_600);
 /// A due-time index of this size (about 650 records) counts as large.
 const LARGE_INDEX_BYTES: usize = 16 << 10;
@@ -80,11 +80,11 @@ const NO_ROOM: Refusal = Refusal {
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
     hosted: BTreeMap<PartitionId, HostedPartition>,
-    /// The next run of each hosted partition that is not in `due`, earliest first.
+    /// The next run of each hosted partition, earliest first. Partitions in `due` are excluded.
     schedule: BTreeSet<Run>,
     due: Turns<PartitionId>,
-    /// The open connections on which workers have fetched. Closing any other connection needs no search through the
-    /// queues.
+    /// The open connections on which workers have fetched. When any other connection closes, the queues need not be
+    /// searched.
     worker_connections: BTreeSet<ConnectionId>,
     /// Sum over all hosted partitions.
     usage: Usage,
@@ -106,8 +106,8 @@ struct HostedPartition {
     used_at: Monotonic,
     /// This partition's part of the shard's usage.
     usage: Usage,
-    /// The charge for state that belongs to no single queue. It is paid by the account whose request loaded the
-    /// partition.
+    /// The charge for state that belongs to no single queue. The account whose request loaded the partition pays this
+    /// charge.
     charge: Charge,
 }
 
@@ -116,12 +116,13 @@ struct HostedPartition {
 pub(crate) struct FollowUp {
     /// Lanes in which a read has hit a corrupt entry.
     pub damaged_lanes: Vec<LaneIndex>,
-    /// Metadata changes that dead letters, ordered queues and the removal of finished jobs are waiting for.
+    /// Metadata changes that are needed for dead letters, for ordered queues, or for removing finished jobs.
     pub changes: Vec<Change>,
 }
 
 impl Queues {
-    /// Schedules the queues of a partition or state partition to run in the next turn, if they are in memory.
+    /// Schedules a partition's queues to run in the next turn, if they are in memory. `partition` may also be the state
+    /// partition.
     #[inline]
     pub fn wake(&mut self, partition: PartitionId, now: Monotonic) {
         if let Some(hosted) = self.hosted.get_mut(&partition.without_queue_state())
@@ -131,7 +132,8 @@ impl Queues {
         }
     }
 
-    /// Called when a disk read completes, either from the state partition for the replay, or of records for a queue.
+    /// Called when a disk read completes. The read belongs either to the replay of the state partition, or to a queue
+    /// that requested records.
     pub fn on_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -185,7 +187,7 @@ impl Queues {
         Some(Vec::from_iter(queues.faults(cx, topic, topic.index_of(partition)?)))
     }
 
-    /// Whether a queue has a problem that keeps it in memory.
+    /// Whether any queue must stay in memory because it has a problem.
     pub fn has_problems(&self) -> bool {
         self.hosted.values().any(|hosted| hosted.host.machine().has_problems())
     }
@@ -253,7 +255,7 @@ impl HostedPartition {
         schedule.insert(self.next_run);
     }
 
-    /// Remeasures this partition, and updates the shard's total and its held bytes.
+    /// Remeasures this partition, and updates the shard's total usage and the shard's held bytes.
     fn update_usage(&mut self, cx: &mut Cx<'_>, total: &mut Usage) {
         let mut usage = self.host.machine().usage();
         // The factor of 2 allows for the overhead of the map nodes.
@@ -297,7 +299,7 @@ fn load<'a>(
         HostedPartition { host, next_run, used_at: now, usage: Usage::default(), charge }
     });
     hosted.used_at = now;
-    // Replay a short state immediately, so that the first request does not have to be retried.
+    // If the stored state is small, replay it immediately, so that the first request does not have to be retried.
     hosted.continue_load(cx, lane);
     hosted
 }
@@ -351,8 +353,8 @@ impl QueuesHandler<'_> {
             return Err(OVERLOADED);
         }
 
-        // An account that has used up its share is only kept from creating queues and loading more partitions. Its
-        // workers must be able to continue, because finishing jobs frees memory.
+        // If an account has used up its share, it may not create queues or load more partitions, but nothing else is
+        // restricted. Its workers must be able to continue, because finishing jobs frees memory.
         let account = subject.account();
         let needs_room = match (hosted.get(&partition), &request) {
             (Some(loaded), QueueRequest::Configure(configure)) => {
@@ -381,8 +383,8 @@ impl QueuesHandler<'_> {
     }
 
     /// Lets a transaction change each queue of a partition, and appends the changes if the log has space. Returns the
-    /// end offset of the journal. `is_required` means that the change ends a transaction, so it cannot be refused for
-    /// lack of resources.
+    /// end offset of the journal. `is_required` means that the change ends a transaction, so the change cannot be
+    /// refused for lack of resources.
     pub fn change_for_transaction(
         &mut self,
         cx: &mut Cx<'_>,
@@ -432,7 +434,7 @@ impl QueuesHandler<'_> {
         }
     }
 
-    /// Runs some of the partitions that are due, each once. The rest wait for the next turn.
+    /// Runs some of the due partitions, at most once each. The rest wait for the next turn.
     pub fn run_due(&mut self, cx: &mut Cx<'_>) -> FollowUp {
         let Queues { schedule, due, .. } = &mut *self.queues;
         for _ in 0..DUE_PER_TURN {

@@ -1,4 +1,4 @@
-//! The queues of one partition as a hosted state machine, and their work between requests.
+//! Runs one partition's queues as a hosted state machine, and performs their work between requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -41,10 +41,10 @@ use crate::step::loan::Loan;
 use crate::step::offload::TaskOwner;
 use crate::wire::Connections;
 
-/// Minimum size of one read of a queue's records.
+/// Minimum number of bytes that a queue requests in one read.
 const READ_BYTES_MIN: usize = 16 << 10;
-/// Longest normal time between two runs, which are scheduled at most 200 ms apart. A longer pause means that the
-/// process was stopped, or that the journal accepted no changes.
+/// Longest normal time between two runs. Runs are scheduled at most 200 ms apart. A longer pause means that the process
+/// was stopped, or that the journal accepted no changes.
 const PAUSE_MAX: Nanos = Nanos::from_millis(250);
 
 #[derive(Debug, Default)]
@@ -63,9 +63,9 @@ pub struct PartitionQueues {
     pub reader: Reader,
     /// Name of the queue that started the latest read.
     reading: Arc<str>,
-    /// Set while the helper thread unpacks a costly batch that the latest read returned.
+    /// Set while the helper thread unpacks a costly batch from the latest read.
     opening: Option<Pending<BatchPart>>,
-    /// The account of the latest request. It pays for the runs.
+    /// The account that sent the latest request. This account pays for the runs.
     pub payer: Account,
     pub dead_letters: DeadLetters,
     pub key_order: KeyOrder,
@@ -105,7 +105,7 @@ impl ActiveQueue {
         self.queue.charged_bytes() + self.workers.bytes() + self.queue.roster().bytes()
     }
 
-    /// Applies the configs of the share group with the queue's name, if they may have changed.
+    /// Applies the configs of the share group that has the same name as the queue, if those configs may have changed.
     pub fn follow_group_configs(&mut self, metadata: &State, partition: PartitionId) {
         if self.configs_version.replace(metadata.version()) != Some(metadata.version()) {
             let topic = metadata.topic_of(partition).map_or("", |topic| &topic.name);
@@ -123,7 +123,7 @@ impl ActiveQueue {
         self.configs_version = None;
     }
 
-    /// Lets the queue skip ahead of the records in the bucket while reading them is slow.
+    /// While bucket reads are slow, lets the queue skip past the records in the bucket.
     fn follow_bucket(&mut self, context: &Context<'_>, lane: &Lane) {
         // An operator may have canceled the record whose object is missing.
         self.bucket_read.take_if(|read| self.queue.is_finished(read.offset()));
@@ -143,8 +143,8 @@ impl ActiveQueue {
         lane: &mut Lane,
         connections: &mut Connections,
     ) -> Option<Reader> {
-        // Stop reading when the client that pays for the reads has disconnected. The exception is reading failed jobs
-        // for the dead-letter topic, which the broker does on its own behalf.
+        // Stop reading when the client that pays for the reads has disconnected. The exception is failed jobs: the
+        // broker reads those on its own behalf, to copy them to the dead-letter topic.
         let is_needed = self.waiters.has_reader() || self.queue.is_rejecting();
         let wanted = self.queue.next_read(context, self.charges.may_read(cx)).filter(|_| is_needed);
         if wanted.is_none() && self.bucket_read.is_none() {
@@ -159,7 +159,7 @@ impl ActiveQueue {
             return Some(reader);
         }
 
-        // A client that is over its quota must not pause the reader, which the other queues share. A later run tries
+        // The other queues share the reader, so one client that is over its quota must not pause it. A later run tries
         // again.
         let is_cold = wanted.as_ref().is_some_and(|read| {
             lane.log().cold_source((context.partition, 0), read.from).is_some()
@@ -310,14 +310,16 @@ impl PartitionQueues {
         deadlines.flatten().filter(|at| *at > now.monotonic).min()
     }
 
-    /// Whether the queues can be dropped from memory without delaying an expiry or a dead letter, or hiding a problem.
+    /// Whether the queues can safely be dropped from memory. Dropping them must not delay an expiry, delay a dead
+    /// letter, or hide a problem.
     pub fn is_at_rest(&self) -> bool {
         self.queues.values().all(|ActiveQueue { queue, problems, .. }| {
             queue.leased_count() == 0 && !queue.is_rejecting() && !problems.has_any()
         })
     }
 
-    /// Whether no queue has workers, and the account of some queue or of the `host` is out of capacity.
+    /// True if no queue has workers and at least one account is out of capacity: either a queue's account or the `host`
+    /// account.
     pub fn is_idle_beyond_share(&self, now: Monotonic, host: &Charge) -> bool {
         self.queues.values().all(|active| !active.waiters.interest(now).has_workers)
             && (host.room() == 0
@@ -344,7 +346,7 @@ impl PartitionQueues {
         self.queues.values().any(|active| active.problems.has_any())
     }
 
-    /// The problems of the queues, for the health check. `index` is the number of their partition in its topic.
+    /// The problems of the queues, for the health check. `index` is the partition's number within its topic.
     pub fn faults(&self, cx: &Cx<'_>, topic: &Topic, index: u32) -> Vec<Fault> {
         let now = cx.now.monotonic;
         let mut faults = Vec::new();
@@ -401,8 +403,8 @@ impl PendingReply {
     }
 }
 
-/// Borrows the state that the queues of one partition may change, once they are replayed. The methods that execute
-/// requests are in `requests`.
+/// Borrows the state that one partition's queues may change. Available once the replay is complete. The methods that
+/// execute requests are in `requests`.
 pub struct PartitionQueuesHandler<'a> {
     pub state: &'a mut PartitionQueues,
     pub context: Context<'a>,
@@ -433,7 +435,8 @@ impl PartitionQueuesHandler<'_> {
             active.waiters.follow_reader(cx, connections);
         }
 
-        // A journal that cannot be appended must not grow. In that case, a completed read is dropped and retried later.
+        // If the journal cannot be appended to the log, it must not grow. A completed read is then dropped and retried
+        // later.
         let is_writable = self.appender.refusal(self.context.journal).is_none();
         let found = self.state.reader.take();
         let part = self.state.opening.as_mut().and_then(Pending::take);
@@ -474,7 +477,7 @@ impl PartitionQueuesHandler<'_> {
         }
     }
 
-    /// Returns the change that tells the controller that key ordering was enabled or disabled, if one is due.
+    /// Returns the metadata change that reports key ordering as enabled or disabled, if such a change is due.
     pub fn key_order_change(&mut self, cx: &Cx<'_>) -> Option<Change> {
         let PartitionQueues { queues, key_order, .. } = &mut *self.state;
         let is_ordered = queues.values().any(|active| active.queue.settings().order_by_key);
@@ -488,7 +491,7 @@ impl PartitionQueuesHandler<'_> {
         key_order.next_change(topic, is_ordered, is_committed, cx.now.monotonic)
     }
 
-    /// Lets all queues catch up with the metadata, the time and retention.
+    /// Brings all queues up to date with the metadata, the clock, and retention.
     pub fn refresh(&mut self, cx: &Cx<'_>) {
         let now = self.context.now.monotonic;
         let pause = self.state.refreshed_at.replace(now).map_or(Nanos(0), |before| now - before);
@@ -508,7 +511,7 @@ impl PartitionQueuesHandler<'_> {
         }
     }
 
-    /// Passes a completed read, or a part of its costly batch, to the queue that asked for it.
+    /// Passes a completed read to the queue that requested it. For a costly batch, passes the extracted part instead.
     fn on_found(
         &mut self,
         cx: &mut Cx<'_>,
@@ -536,8 +539,7 @@ impl PartitionQueuesHandler<'_> {
         let offsets = match fed {
             Ok(()) => return,
             Err(NotFed::Unreadable(offsets)) => offsets,
-            // The helper thread's copy of the batch takes over the memory budget of the read, whose result is dropped
-            // here.
+            // The read's result is dropped here, so its memory budget passes to the helper thread's copy of the batch.
             Err(NotFed::Costly(batch)) => {
                 let bytes = batch.bytes();
                 let (task, opening) =
@@ -564,7 +566,7 @@ impl PartitionQueuesHandler<'_> {
         queue.on_unreadable(context, offsets);
     }
 
-    /// Leases records to the waiting fetches, and tells watches about the records that are left.
+    /// Leases records to the waiting fetches, and notifies watches of the remaining records.
     fn serve_waiters(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, may_lease: bool) {
         let context = &mut self.context;
         for (name, ActiveQueue { queue, waiters, workers, charges, .. }) in &mut self.state.queues {
@@ -608,7 +610,7 @@ impl PartitionQueuesHandler<'_> {
     fn start_read(&mut self, cx: &mut Cx<'_>, lane: &mut Lane, connections: &mut Connections) {
         let PartitionQueues { queues, reader, reading, .. } = &mut *self.state;
 
-        // Round robin: first the queues whose names sort after the latest reader's, then the rest.
+        // Round robin: start with the queues whose names sort after the queue that read last, and then try the rest.
         for is_after_latest in [true, false] {
             for (name, active) in queues.iter_mut() {
                 if (*name > *reading) == is_after_latest
@@ -622,7 +624,7 @@ impl PartitionQueuesHandler<'_> {
         }
     }
 
-    /// Holds a reply that carries no lease until the journal is committed up to its current end.
+    /// Holds a reply until the journal is committed up to its current end. The reply must carry no lease.
     pub fn hold(
         &mut self,
         cx: &mut Cx<'_>,

@@ -8,8 +8,8 @@ use corelog_health::report::Fault;
 
 use crate::Cx;
 
-/// Time for which a queue must be out of memory before that is reported. A queue is often out of memory for a moment,
-/// until its workers have finished a few jobs.
+/// A queue is reported only after it has been out of memory for this long. Queues often run out of memory briefly,
+/// until their workers finish a few jobs.
 const OUT_OF_MEMORY_AFTER: Nanos = Nanos::from_secs(10);
 /// How long the health check reports lost jobs.
 const LOSS_REPORTED_FOR: Nanos = Nanos::from_secs(600);
@@ -50,7 +50,7 @@ impl Problems {
         self.unreadable.observe(now, queue.unreadable_total());
     }
 
-    /// Number of records that the queue has not read, because it is out of memory.
+    /// Number of records that the queue has left unread because it is out of memory.
     pub fn held_back_records(&self) -> u64 {
         if self.out_of_memory_since.is_some() { self.unread_count } else { 0 }
     }
@@ -67,7 +67,7 @@ impl Problems {
         if self.out_of_memory_since.is_some_and(|since| since + OUT_OF_MEMORY_AFTER <= now) {
             let (name, topic) = (name.into(), topic.name.clone());
             let records = self.unread_count;
-            // A 0.4.0 broker would drop the whole report if it included the record count.
+            // A 0.4.0 broker would drop the whole report if the report included the record count.
             if records > 0 && cx.view.state().settings().version >= CLUSTER_VERSION_0_5 {
                 faults.push(Fault::QueueHoldsBack { name, topic, index, records });
             } else {
@@ -75,8 +75,8 @@ impl Problems {
             }
         }
 
-        // In a compacted topic, removed jobs do not count as lost. Compaction removes only jobs that a later job
-        // replaces, which is the purpose of a compacted topic.
+        // In a compacted topic, removed jobs do not count as lost. Compaction removes a job only if a later job
+        // replaces it, and that is the intended behavior.
         let expired =
             if topic.settings.cleanup.policy.compacts() { 0 } else { self.expired.recent };
         let records = expired + self.unreadable.recent;

@@ -115,8 +115,8 @@ impl PartitionQueuesHandler<'_> {
             Ok(QueueReply::Fetch(reply)) => !reply.refused.is_empty(),
             Err(_) => true,
         };
-        // A deposed leader may have missed the creation of the queue or a lease, so a refusal waits for a commit.
-        // For operators' requests, `state/confirm.rs` has already confirmed the leadership.
+        // A deposed leader may not know that the queue was created or that a lease was granted, so a refusal must wait
+        // for a commit. For operators' requests, `state/confirm.rs` has already confirmed the leadership.
         if finds_nothing {
             self.context.write_barrier();
         }
@@ -147,8 +147,8 @@ impl PartitionQueuesHandler<'_> {
         if let Some(worker) = worker.filter(|_| !lost.is_empty()) {
             waiters.on_replies_lost(worker, &lost);
             queue.on_replies_lost(&mut self.context, worker, lost);
-            // The reply tells the worker that its report of lost replies was applied. A deposed leader must not confirm
-            // that, so make the reply wait for a commit.
+            // The worker has reported lost replies, and this reply confirms that the report was applied. A deposed
+            // leader must not send that confirmation, so make the reply wait for a commit.
             if fetch.acks.is_empty() && fetch.records_max == 0 {
                 self.context.write_barrier();
             }
@@ -195,7 +195,8 @@ impl PartitionQueuesHandler<'_> {
         let Some(active) = self.state.queues.get_mut(&*watch.queue) else {
             return Ok(Err(UNKNOWN_QUEUE));
         };
-        // The reply tells the worker that the queue exists, so it is held until all creations are committed.
+        // The reply tells the worker that the queue exists, so the reply is held until all queue creations are
+        // committed.
         if self.state.queues_changed_end > self.context.high_watermark {
             return Ok(Ok(Some(QueueReply::Fetch(QueueFetchReply::default()))));
         }
@@ -203,8 +204,8 @@ impl PartitionQueuesHandler<'_> {
             active.waiters.add_watch(self.context.now.monotonic, caller, watch.wait_ms, charge);
             return Ok(Ok(None));
         }
-        // The account has too many watches, but refuse this watch only if it would have to wait. An idle worker fetches
-        // only after a watch has told it that records are available.
+        // The account has too many watches, but refuse this watch only if it would have to wait. Other watches must
+        // succeed, because an idle worker fetches only after a watch reports available records.
         match active.queue.availability(&self.context) {
             Availability::Empty => Err(TOO_MANY_WATCHES),
             _ => Ok(Ok(Some(QueueReply::Fetch(QueueFetchReply {
@@ -223,11 +224,12 @@ impl PartitionQueuesHandler<'_> {
             return Err(OWN_TOPIC);
         }
 
-        // Each worker sends its settings when it starts. Settings that an existing queue ignores must not cause the
-        // worker's request to be refused.
+        // Each worker sends its settings when it starts. If the queue already exists and ignores those settings, they
+        // must not cause a refusal.
         let applies_settings = request.replace || !queues.contains_key(&*request.queue);
         // Clients configure partition 0 first, and copy its settings to the other partitions. An existing queue must be
-        // able to spread to a new partition of its topic, even if its dead letters then have to wait for the operator.
+        // able to spread to a new partition of its topic, even if the queue's dead letters must then wait for the
+        // operator.
         let is_first_partition =
             topic.is_some_and(|topic| topic.index_of(context.partition) == Some(0));
         let is_copy = !request.replace && !is_first_partition;
@@ -384,8 +386,9 @@ fn has_place_for_queue(
     let own = queues.values().filter(|active| *active.charges.account() == account).count();
     let own_max = match subject {
         Subject::Superuser => QUEUES_PER_TOPIC_MAX,
-        // Copies get a higher limit, because existing queues must be able to spread to a new partition in any order. An
-        // authenticated user's limit stays below the maximum, because the user could claim that any queue is a copy.
+        // Copies get a higher limit, because existing queues must be able to spread to a new partition in any order.
+        // For an authenticated user, the limit stays below the maximum, because the user could claim that any queue is
+        // a copy.
         Subject::Unsecured(_) if is_copy => QUEUES_PER_TOPIC_MAX,
         _ if is_copy => QUEUES_PER_TOPIC_MAX - QUEUES_PER_TOPIC_MAX / 8,
         _ => share::ceiling(QUEUES_PER_TOPIC_MAX, queues.len() - own),

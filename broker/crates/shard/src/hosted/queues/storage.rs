@@ -1,13 +1,13 @@
 //! Frees the space of finished jobs in a topic with the `queue` policy. The rules are in
 //! `corelog_coordinator::queue::Removal`.
 //!
-//! A new partition gets each queue only when one of that queue's workers contacts it, and must keep its records until
-//! then. The leader of partition 0, which has every queue, therefore keeps a digest of the queue names in the metadata.
-//! Any other partition frees space only while its own queues match that digest. The digest is cleared before a queue is
-//! created.
+//! A queue is created in a new partition only when one of the queue's workers contacts that partition. Until then, the
+//! partition must keep its records. The leader of partition 0, which has every queue, therefore keeps a digest of the
+//! queue names in the metadata. Any other partition frees space only while its own queues match that digest. The digest
+//! is cleared before a queue is created.
 //!
-//! With a cluster key, the metadata also stores a keyed hash (a mark) of each name. A partition uses the marks to
-//! distinguish a copied queue from one that a reader made up.
+//! With a cluster key, the metadata also stores a keyed hash (a mark) of each name. A partition uses the marks to tell
+//! whether a queue is a real copy or was invented by a reader.
 
 use corelog_api::refusal::{QUEUE_CREATION_DENIED, RECOVERING};
 use corelog_api::{Refusal, Rights, Subject};
@@ -21,13 +21,13 @@ use super::partition::{PartitionQueues, PartitionQueuesHandler};
 use crate::Cx;
 use crate::lanes::lane::Lane;
 
-/// Log ticks between searches for holes, which are runs of finished records between unfinished ones (10 s).
+/// Log ticks between searches for holes (10 s). A hole is a run of finished records between unfinished ones.
 const SEARCH_TICKS: u64 = 10;
 /// Backoff before retrying a request to the controller.
 const ASK_PAUSE: Nanos = Nanos::from_millis(200);
 /// Backoff before resending marks that did not fit into the metadata.
 const MARKS_PAUSE: Nanos = Nanos::from_secs(10);
-/// How long a client has to retry creating its queue. After that, the digest is set again.
+/// The time that a client is given to retry creating its queue. After that, the digest is set again.
 const CREATION_WAIT: Nanos = Nanos::from_secs(10);
 
 const NOT_CLEARED_YET: Refusal = Refusal {
@@ -35,17 +35,17 @@ const NOT_CLEARED_YET: Refusal = Refusal {
     ..RECOVERING
 };
 
-/// The refusal for a copy of a queue that partition 0 is not known to have. It is retriable, because the digest for a
-/// newly created queue may not have arrived yet.
+/// The refusal that a client gets when it tries to copy a queue that is not known to exist in partition 0. The refusal
+/// is retriable, because the digest for a newly created queue may not have arrived yet.
 const NO_ORIGINAL: Refusal = Refusal {
     message: "partition 0 is not known to have this queue, and creating one needs Delete on the topic",
     ..RECOVERING
 };
 
-/// Checks the permission to create a queue in a partition that has the `existing` queues.
+/// Checks the permission to create a queue in a partition. `existing` lists the partition's current queues.
 ///
-/// Under this policy the queues decide when records are deleted, so creating one requires Delete on the topic. A worker
-/// without that permission may only copy a queue from partition 0 to a partition that is missing queues.
+/// Under this policy the queues decide when records are deleted, so creating a queue requires Delete on the topic. A
+/// worker without that permission may only copy a queue from partition 0 to a partition that is missing queues.
 pub fn check_creator<'a>(
     cx: &Cx<'_>,
     subject: &Subject,
@@ -91,11 +91,12 @@ fn keyed_hash(cx: &Cx<'_>, purpose: &[u8], text: &str) -> Option<[u8; 32]> {
     Some(security.cluster_secret.derive(&[purpose, text.as_bytes()]))
 }
 
-/// Pending notifications: removed jobs for the log, and the digest of the queues for the controller.
+/// Pending notifications. The log must be told about removed jobs, and the controller must be told the digest of the
+/// queues.
 #[derive(Debug, Default)]
 pub struct Storage {
-    /// Number of records in the latest holes. The log is notified only once the holes are appended, so that the log's
-    /// scan finds the holes.
+    /// Number of records in the latest holes. The log is notified only once the holes are appended, so that its scan
+    /// finds them.
     removed_jobs: u64,
     /// Until this time, a client is assumed to be trying to create a queue.
     creation_until: Monotonic,
@@ -104,15 +105,16 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// Checks that partition 0 may get another queue now. If not, the next run requests that the digest be cleared.
+    /// Checks that another queue may be created in partition 0 now. If not, the next run requests that the digest be
+    /// cleared.
     pub fn admit_queue(&mut self, topic: &Topic, now: Monotonic) -> Result<(), Refusal> {
         let must_wait = topic.queues_digest != 0;
         self.creation_until = if must_wait { now + CREATION_WAIT } else { now };
         if must_wait { Err(NOT_CLEARED_YET) } else { Ok(()) }
     }
 
-    /// Returns the change that corrects the metadata, if one is due. `digest` is the digest of `names`, the committed
-    /// queues.
+    /// Returns the change that corrects the metadata, if one is due. `names` lists the committed queues, and `digest`
+    /// is their digest.
     fn next_change(
         &mut self,
         cx: &Cx<'_>,

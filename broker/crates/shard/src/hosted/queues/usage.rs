@@ -5,11 +5,11 @@ use corelog_coordinator::queue::Budget;
 
 use crate::Cx;
 
-/// A record takes more memory once it is copied into a queue than it does in its batch. This allowance is enough for
-/// the largest batch with one record and 256 headers.
+/// A record uses more memory in a queue than in its batch. This allowance is enough for the largest batch with one
+/// record and 256 headers.
 const RECORD_OVERHEAD_BYTES: usize = 16 << 10;
-/// Size limit for the state of one queue in one partition. A snapshot captures that state in one step, so the limit
-/// must not scale with the shard's memory.
+/// Size limit for one queue's state in one partition. A snapshot captures that state in one step, so the limit must not
+/// scale with the shard's memory.
 const STATE_BYTES_MAX: usize = 32 << 20;
 
 /// The number of loaded queues and their estimated heap bytes, either for one partition or for the whole shard.
@@ -18,7 +18,7 @@ pub struct Usage {
     pub queues: usize,
     /// Queues whose dead letters have been waiting a long time for a partition.
     pub stalled_queues: usize,
-    /// Number of records that the queues have not read for lack of memory.
+    /// Number of records that the queues have left unread because they are out of memory.
     pub held_back_records: u64,
     pub state_bytes: usize,
     /// Bytes of cached records, which could be read again.
@@ -32,7 +32,7 @@ impl Usage {
         self.state_bytes + self.cached_bytes + self.request_bytes
     }
 
-    /// Replaces one partition's part of this sum, and of the shard's held bytes.
+    /// Updates one partition's contribution to this sum and to the shard's held bytes.
     pub fn update(&mut self, cx: &mut Cx<'_>, part: &mut Self, new: Self) {
         let old = std::mem::replace(part, new);
         cx.hold(new.bytes());

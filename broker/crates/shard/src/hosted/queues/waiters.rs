@@ -20,15 +20,15 @@ use crate::hosted::held_replies::Recipient;
 use crate::wire::Connections;
 
 const WATCH_MS_MAX: u32 = 60_000;
-/// Maximum time that a fetch waits for a log read before it is answered without records. Clients suspect a broker after
-/// 500 ms.
+/// Maximum time that a fetch waits for a log read. After that, the fetch is answered without records. Clients suspect a
+/// broker after 500 ms.
 const READ_WAIT_MAX: Nanos = Nanos::from_millis(200);
-/// How long woken workers have to fetch before more workers are woken.
+/// The time that woken workers are given to fetch before more workers are woken.
 const WAKE_PAUSE: Nanos = Nanos::from_millis(2);
 /// A queue is considered to have no workers after this long without a request.
 const IDLE: Nanos = Nanos::from_secs(10);
-/// A queue keeps counting its delayed records for this long after a describe request. This is longer than the interval
-/// between two scrapes.
+/// A queue keeps counting its delayed records for this long after a describe request. This time exceeds the interval
+/// between two metrics scrapes.
 const OBSERVED: Nanos = Nanos::from_secs(60);
 /// Maximum size of a reply that has more than one record.
 const REPLY_BYTES_MAX: usize = 1 << 20;
@@ -74,7 +74,7 @@ pub struct Waiters {
     reader: Option<(Caller, Requester)>,
 }
 
-/// A fetch whose acknowledgments are applied.
+/// A fetch whose acknowledgments have already been applied.
 #[derive(Debug)]
 pub struct Fetch {
     pub caller: Caller,
@@ -140,7 +140,7 @@ impl Waiters {
     pub fn follow_reader(&mut self, cx: &Cx<'_>, connections: &mut Connections) {
         self.reader.take_if(|(_, requester)| requester.has_left());
 
-        // A describe request must not take over the reads of a worker that is busy between two fetches.
+        // A worker may be busy between two fetches. A describe request must not take over that worker's reads.
         let has_worker = self.reader.is_some() && self.interest(cx.now.monotonic).has_workers;
         let description = self.descriptions.back().filter(|_| !has_worker);
         let fetch = self.fetches.back().map(|fetch| fetch.caller);
@@ -156,7 +156,7 @@ impl Waiters {
         self.reader.as_ref().is_some_and(|(_, requester)| !requester.has_left())
     }
 
-    /// Returns the requester for the queue's next read, or `None` while all clients waiting for it are over their
+    /// Returns the requester for the queue's next read, or `None` while every client that needs the read is over its
     /// quota. `is_cold` means that the read needs the disk or the bucket.
     pub fn admit_read(
         &self,
@@ -165,13 +165,13 @@ impl Waiters {
         queue: &Queue,
         is_cold: bool,
     ) -> Option<Requester> {
-        // If no client is connected, the queue reads only the jobs that become dead letters, once each, and no quota
-        // applies. A pending bucket read is still charged to the client that started it.
+        // If no client is connected, the queue reads only the jobs that become dead letters. It reads each of them
+        // once, and no quota applies. A pending bucket read is still charged to the client that started it.
         let present = self.reader.as_ref().filter(|_| self.has_reader());
         let reader = present.map_or(Caller::Broker, |(caller, _)| *caller);
 
         // If the queue has no workers, its owner pays. The console and the metrics describe every queue and have no
-        // quota. If they paid, anyone who can create a queue could have its backlog read for free.
+        // quota. If they paid, anyone who can create a queue could make the broker read that queue's backlog for free.
         let sponsor = (!self.interest(cx.now.monotonic).has_workers).then(|| queue.owner());
         if !is_cold {
             return Some(connections.metering().continue_read(cx, reader, sponsor));
@@ -187,7 +187,7 @@ impl Waiters {
         self.descriptions.push_back(description);
     }
 
-    /// Takes the oldest describe request, unless it has to wait.
+    /// Dequeues the oldest describe request, unless that request has to wait.
     pub fn pop_description(&mut self, context: &Context<'_>, queue: &Queue) -> Option<Description> {
         self.descriptions.pop_front_if(|description| {
             description.arrived_at + READ_WAIT_MAX <= context.now.monotonic
@@ -205,8 +205,8 @@ impl Waiters {
         self.arrivals.insert(key.number, key);
     }
 
-    /// Leases records to the oldest fetch, unless it has to wait. The caller must hold the fetch's reply until the
-    /// commit.
+    /// Leases records to the oldest fetch, unless that fetch has to wait. The caller must hold the fetch's reply until
+    /// the commit.
     ///
     /// `may_lease` is false while the journal cannot be appended. A fetch then gets an empty reply at its deadline.
     pub fn serve_fetch(
@@ -227,7 +227,7 @@ impl Waiters {
         let bytes_max = asked.min(REPLY_BYTES_MAX).min(context.budget.record_bytes / 8);
         let grant = queue.lease(context, fetch.fetcher, records_max, bytes_max);
         if !grant.records.is_empty() {
-            // A worker has fetched its records, so the remaining records may wake other workers immediately.
+            // A worker has fetched its records, so other workers may be woken immediately for the remaining records.
             self.wake_at = now;
         }
         Some((fetch, grant))
@@ -252,8 +252,8 @@ impl Waiters {
         if !more || now < self.wake_at {
             return;
         }
-        // Wake one watch for each available record. The newest go first, since the worker of an old watch may have found
-        // work in another partition.
+        // Wake one watch for each available record. Wake the newest watches first, because the worker behind an old
+        // watch may have found work in another partition.
         for _ in queue.available(context.now.wall) {
             let newest = self.arrivals.pop_last();
             let Some(Watch { caller, .. }) = newest.and_then(|(_, key)| self.watches.remove(&key))
@@ -290,7 +290,7 @@ impl Waiters {
         taken
     }
 
-    /// Takes all waiting requests, when their queue or its leadership ends.
+    /// Removes all waiting requests. Called when the queue is deleted or the leadership ends.
     pub fn into_recipients(self) -> impl Iterator<Item = Recipient> {
         let fetches = self.fetches.into_iter().map(|fetch| writer_of(fetch.caller));
         let describers = self.descriptions.into_iter().map(|description| description.caller);

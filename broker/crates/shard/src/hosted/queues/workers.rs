@@ -1,8 +1,8 @@
-//! Tracks the connections of the workers that hold leases on one queue.
+//! Tracks the connection of each worker that holds leases on a queue.
 //!
-//! When a worker dies, its connection closes and its leases end soon after, however long they were. A worker that is
-//! merely slow or stopped keeps its connection, so it keeps its leases until their deadlines. A new leader knows of no
-//! connections until the workers renew their leases.
+//! When a worker dies, its connection closes and its leases end soon afterward, regardless of their duration. A worker
+//! that is merely slow or stopped keeps its connection, so it keeps its leases until their deadlines. A new leader
+//! knows of no connections until the workers renew their leases.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const WORKER_BYTES: usize = 48;
 
 #[derive(Debug, Default)]
 pub struct Workers {
-    /// The connection of each worker's latest request. Includes workers whose leases have expired since.
+    /// The connection on which each worker sent its latest request. Includes workers whose leases have since expired.
     connected: BTreeMap<u64, ConnectionId>,
     /// The workers whose connection has closed, each with the end of its grace period.
     absent: BTreeMap<u64, Monotonic>,
@@ -50,7 +50,7 @@ impl Workers {
         }
     }
 
-    /// Extends all grace periods by a time during which the leader could not accept requests.
+    /// Extends all grace periods by `time`, the length of a period during which the leader could not accept requests.
     pub fn prolong_graces(&mut self, time: Nanos) {
         self.absent.values_mut().for_each(|grace_end| *grace_end = *grace_end + time);
     }

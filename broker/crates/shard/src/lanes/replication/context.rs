@@ -19,9 +19,10 @@ pub(crate) struct ReplicaContext {
     pub(super) vote: VoteFile,
     /// Set while the log is stopping so that it can be reopened.
     pub(super) reopen: Option<Reopen>,
-    /// The leader's snapshot, held from when it is accepted until the replica emits the action to install it.
+    /// The leader's snapshot. It is held from the time it is accepted until the replica emits the action that installs
+    /// it.
     pub(super) accepted_snapshot: Option<Box<LaneSnapshot>>,
-    /// End of the log before it was last reopened after a repair.
+    /// The end that the log had just before its latest reopening after a repair.
     pub(super) end_before_reopen: Option<Lsn>,
     /// The epoch whose start entry is waiting for space in the log.
     pub(super) pending_epoch_start: Option<Epoch>,
@@ -29,7 +30,7 @@ pub(crate) struct ReplicaContext {
     /// Disk reads for followers that are behind.
     pub(super) follower_reads: Vec<FollowerRead>,
     pub(super) repair: Repair,
-    /// Whether consumers were served by this follower at the last check.
+    /// Whether this follower was serving consumers at the last check.
     served_as_follower: bool,
 }
 
@@ -44,7 +45,7 @@ pub(super) enum Member {
     Ready(Replica),
 }
 
-/// The content of the vote file, until the replica exists.
+/// The contents of the vote file. They are kept here until the replica has been created.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum StoredVote {
     /// The file is being read or created.
@@ -52,7 +53,7 @@ pub(crate) enum StoredVote {
     /// The vote has been read. It is trusted only once the recovered log confirms that the vote file is not a stale
     /// copy.
     Read(Vote),
-    /// There is no vote file. If the log is new, too, nothing was promised.
+    /// There is no vote file. If the log is also new, the replica has promised nothing.
     Missing,
     /// The vote file is unreadable or a stale copy.
     Unusable,

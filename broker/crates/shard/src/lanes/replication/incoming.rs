@@ -21,11 +21,12 @@ pub(super) struct Inbox {
     held: VecDeque<ReceivedEntries>,
     /// Whether additional entries were dropped. They are requested from the leader once there is space.
     has_dropped: bool,
-    /// Whether the leader allows using the disk reserve, because its next entries will cause space to be freed.
+    /// Whether the leader allows this follower to use the disk reserve. The leader allows it when its next entries will
+    /// free space.
     may_use_reserve: bool,
 }
 
-/// An `Append` message from a leader, whose entries are not in the log yet.
+/// An `Append` message from a leader. The message's entries are not in the log yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReceivedEntries {
     pub from: BrokerId,
@@ -65,7 +66,8 @@ impl Inbox {
 }
 
 impl ReceivedEntries {
-    /// Returns the entries that remain after `used` bytes were appended to a log whose next entry is now `next`.
+    /// Returns the remaining entries after `used` bytes have been appended. `next` is the log's next LSN after that
+    /// append.
     fn after(self, used: u32, next: Lsn) -> Self {
         let Piece { start, len, slot } = self.piece;
         let piece = Piece { start: start + used, len: len - used, slot };
@@ -117,7 +119,7 @@ impl Lane {
                 Err(CopyError::Refused(AppendError::Busy | AppendError::Full)) => {
                     return AppendOutcome::Part(used);
                 }
-                // This broker is stopping. Ignore the entries, which the leader keeps sending until it learns of the
+                // This broker is stopping. Ignore the entries. The leader keeps sending them until it learns of the
                 // shutdown.
                 Err(CopyError::Refused(AppendError::Stopping)) => break,
                 Err(error) => {
@@ -146,8 +148,8 @@ impl Lane {
         AppendOutcome::All
     }
 
-    /// Holds a copy of the entries that the log has no space for, which are those after the first `used` bytes. The
-    /// amount held is limited. If the disk is full, the limit is one message, because the wait may take days.
+    /// Holds a copy of the entries that did not fit into the log, namely those after the first `used` bytes. The amount
+    /// held is limited. If the disk is full, the limit is one message, because the wait may take days.
     pub fn hold_received(&mut self, cx: &mut Cx<'_>, entries: ReceivedEntries, used: u32) {
         if let Some(replica) = self.replica_mut() {
             replica.on_entries_held(entries.from, entries.epoch, entries.append.committed);
@@ -158,7 +160,7 @@ impl Lane {
         let inbox = &mut context.inbox;
         let held: usize = inbox.held.iter().map(|held| held.piece.len as usize).sum();
         let held_max = if self.log.is_disk_full() { 0 } else { 2 * REPLICATION_WINDOW_BYTES };
-        // One message is always held. Otherwise a large message would be sent again and again.
+        // Always hold at least one message. Otherwise a large message would be sent again and again.
         if held > 0 && held + len > held_max {
             inbox.has_dropped = true;
             return;
@@ -213,8 +215,8 @@ impl Lane {
         }
     }
 
-    /// While tombstones are waiting on compaction progress, a follower reports how far it has compacted, and the leader
-    /// collects the reports.
+    /// Exchanges compaction progress while tombstones are waiting for it. A follower reports how far it has compacted,
+    /// and the leader collects the reports.
     pub fn exchange_purged_cycle(&mut self, cx: &mut Cx<'_>, links: &mut LinkSender<'_>) {
         let Some(round) = self.log.purged_cycle() else { return };
         if let Some(leader) = self.leader() {

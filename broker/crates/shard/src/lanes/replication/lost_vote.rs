@@ -1,19 +1,20 @@
-//! Recovers a replica whose vote is lost, unreadable or a stale copy. With an older vote, it might follow a leader that
-//! has since been replaced. It therefore participates in no epoch until it can promise at least as much as before.
+//! Recovers a replica whose vote is lost, unreadable or a stale copy. With an older vote, the replica might follow a
+//! leader that has since been replaced. The replica therefore participates in no epoch until it can promise at least as
+//! much as before.
 //!
 //! The lost promise has an upper bound, because a replica promises only epochs that are recorded in the metadata. A
 //! view that includes this process's own registration also includes every earlier epoch. So the lane's epoch in that
 //! view is at least as high as the lost promise, and the replica promises that epoch.
 //!
-//! The replica also records the epoch as accepted, because the lost vote may have recorded it as accepted. As a result,
-//! the replica keeps the entries that it received in that epoch, reports its unreadable entries with that epoch, and
-//! never becomes that epoch's leader a second time.
+//! The replica also records the epoch as accepted, because the lost vote may have done so. As a result, the replica
+//! keeps the entries that it received in that epoch, reports its unreadable entries with that epoch, and never becomes
+//! that epoch's leader a second time.
 //!
-//! A replica on empty data directories that replaced lost ones is in the same position.
+//! The same applies when a replica starts on empty data directories that replace lost ones.
 //!
 //! Two kinds of logs get a vote this way without having lost one. A log that was moved from another disk made its last
-//! promise before the metadata switched to it. A formerly single-replica log numbered its epochs itself, possibly
-//! beyond the epoch in the metadata.
+//! promise before the metadata switched to the new copy. A formerly single-replica log numbered its epochs itself,
+//! possibly beyond the epoch in the metadata.
 
 use corelog_controller::LaneRecord;
 use corelog_protocol::ids::{Epoch, Lsn};
@@ -24,8 +25,9 @@ use crate::Cx;
 use crate::lanes::lane::{Lane, LaneState};
 
 impl Lane {
-    /// Creates the replica once its log is open and its vote is known, and returns true when it does. Replaces a lost
-    /// vote if its upper bound is known. Called again whenever any of these conditions may have changed.
+    /// Creates the replica once its log is open and its vote is known. Returns true if this call created the replica.
+    /// Also replaces a lost vote once the vote's upper bound is known. Called again whenever any of these conditions
+    /// may have changed.
     pub fn create_replica(&mut self, cx: &mut Cx<'_>) -> bool {
         let Some(context) = &mut self.replica_context else { return false };
         let Member::AwaitingVote { is_log_open: true, stored } = &mut context.member else {
@@ -68,8 +70,8 @@ impl Lane {
                 };
                 let epoch = record.map(|record| record.epoch.max(own_epoch));
                 let vote = epoch.map(|epoch| Vote { promised: epoch, accepted: epoch });
-                // Do not use a vote that is older than the log. That can happen if the metadata was restored from a
-                // backup.
+                // Do not use a vote that is older than the log. Such a vote can result from restoring the metadata from
+                // a backup.
                 let Some(vote) = vote.filter(|vote| !is_outdated(*vote)) else { return false };
 
                 if !had_one_replica && self.log.promised() > Epoch(0) {

@@ -1,5 +1,5 @@
-//! Drives a lane's replica on behalf of the shard: creates it once its vote is known, and keeps the state between its
-//! actions.
+//! Drives a lane's replica on behalf of the shard: creates the replica once its vote is known, and holds the state that
+//! must persist between the replica's actions.
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::time::Monotonic;
@@ -15,7 +15,7 @@ use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::leaderless::Leaderless;
 use crate::{Cx, LaneIndex};
 
-/// A flag in a disk request's owner field that marks the request as being for a vote file. The other bits are the lane
+/// This flag is set in a disk request's owner field if the request is for a vote file. The other bits are the lane
 /// index.
 const VOTE_OWNER: u16 = 0x8000;
 
@@ -72,7 +72,7 @@ impl Lane {
         Some((self.replica_context.as_mut()?.replica_mut()?, &self.log))
     }
 
-    /// Whether this lane is replicated, and has a replica on that shard of another broker.
+    /// Whether this lane is replicated, and has a replica on the given shard of the given broker.
     pub fn is_shared_with(&self, cx: &Cx<'_>, broker: BrokerId, shard: ShardId) -> bool {
         self.is_replicated() && peer_shard(cx, broker, self.id) == Some(shard)
     }
@@ -94,7 +94,8 @@ impl Lane {
         true
     }
 
-    /// Appends the epoch-start entry, if this replica still leads in that epoch and has none yet.
+    /// Appends the epoch-start entry, if this replica is still the leader in that epoch and has not appended the entry
+    /// yet.
     pub fn begin_epoch(&mut self, cx: &mut Cx<'_>, epoch: Epoch) -> EpochStart {
         let Some(context) = &mut self.replica_context else { return EpochStart::NotNow };
         context.pending_epoch_start = None;
@@ -132,14 +133,14 @@ impl Lane {
         }
     }
 
-    /// The lane's load, once this leader has measured it.
+    /// Returns the lane's traffic load, once this leader has measured it.
     pub fn measure_load(&mut self, now: Monotonic, epoch: Epoch) -> Option<LaneLoad> {
         let meter = self.meter.as_mut()?;
         meter.update(self.traffic, now);
         Some(LaneLoad { lane: self.id, epoch, rates: meter.rates()? })
     }
 
-    /// How to reopen the log for the snapshot that the replica has just accepted.
+    /// Returns how the log must be reopened in order to install the snapshot that the replica has just accepted.
     pub fn take_accepted_snapshot(&mut self, resume: Resume) -> Reopen {
         let snapshot =
             self.replica_context.as_mut().and_then(|context| context.accepted_snapshot.take());

@@ -1,8 +1,9 @@
 //! Replicated lanes on this shard.
 //!
-//! Each has a [`ReplicaContext`] alongside its log: the [`Replica`](corelog_replica::Replica) that makes the decisions,
-//! its vote file, and the work that is waiting for the log. The steps of a single lane are methods of `Lane` in the
-//! files of this folder. They may send messages, but know nothing else about the shard:
+//! Each replicated lane has a [`ReplicaContext`] alongside its log. The context contains the
+//! [`Replica`](corelog_replica::Replica) that makes the decisions, the vote file, and the work that is waiting for the
+//! log. The steps of a single lane are methods of `Lane` in the files of this folder. These methods may send messages,
+//! but know nothing else about the shard:
 //!
 //! | file | steps |
 //! | --- | --- |

@@ -1,5 +1,5 @@
-//! Stops a lane's log at runtime and reopens it, either truncated or, after a repair, unchanged. This is needed only
-//! for a replica that has entries that never reached a quorum, or that has disk damage.
+//! Stops a lane's log at runtime and reopens it, either truncated or, after a repair, unchanged. A replica needs this
+//! only if its disk is damaged or some of its entries never reached a quorum.
 
 use corelog_base::io::random::Random;
 use corelog_log::Log;
@@ -57,7 +57,7 @@ impl Lane {
         Some(std::mem::take(&mut self.reads).into_values().collect())
     }
 
-    /// Tells a new log which partitions of the view it holds.
+    /// Tells a new log which partitions it holds according to the view.
     pub(crate) fn open_partitions(&mut self, cx: &Cx<'_>) {
         for topic in cx.view.state().topics().values() {
             for (partition, assignment) in topic.partitions() {

@@ -1,4 +1,4 @@
-//! Repairs unreadable entries with copies from other replicas, and serves their requests.
+//! Repairs unreadable entries with copies from other replicas, and serves those replicas' repair requests.
 //!
 //! ```text
 //! A: RepairRequest 43 ──► B: RepairData 43, the entry      equal byte for byte: A writes it to its old place
@@ -20,12 +20,13 @@ use crate::Cx;
 use crate::lanes::lane::Lane;
 use crate::wire::LinkSender;
 
-/// The repair state of this replica's log, and other replicas' repair requests that are waiting for a disk read.
+/// The repair state of this replica's log. Also holds the repair requests from other replicas while they wait for a
+/// disk read.
 #[derive(Debug, Default)]
 pub(super) struct Repair {
-    /// The entry of this log that is being requested from the other replicas.
+    /// The entry that this log is missing and is requesting from the other replicas.
     missing: Option<MissingEntry>,
-    /// Disk reads for repair requests of other replicas.
+    /// Disk reads that serve other replicas' repair requests.
     reads: Vec<RepairRead>,
 }
 
@@ -36,11 +37,11 @@ struct MissingEntry {
     since: Monotonic,
     /// Replicas that do not have the entry either.
     misses: Vec<Miss>,
-    /// Set when every other replica has reported a miss and is being asked a second time, because a replica may have
-    /// obtained the entry in the meantime.
+    /// Set when all other replicas have reported a miss and are being asked a second time. The second round is needed
+    /// because a replica may have obtained the entry in the meantime.
     is_confirming: bool,
-    /// Set when another replica has a version of the entry that does not fit into the entry's position in this log,
-    /// because a cleaner has changed one of the two versions.
+    /// Set when another replica's version of the entry does not fit into the entry's position in this log. This happens
+    /// when a cleaner has changed one of the two versions.
     has_other_version: bool,
     /// The entry's header, as found on another replica.
     header: Option<EntryHeader>,
@@ -76,7 +77,7 @@ impl Repair {
     }
 
     /// Whether a repair may succeed soon, so that a consumer should try again. True for at most `REPAIR_RETRY_NS_MAX`
-    /// after the first request: the repair may have to wait for a broker that is down.
+    /// after the first request, because the repair may have to wait for a broker that is down.
     pub fn may_succeed_soon(&self, now: Monotonic) -> bool {
         let has_time = |missing: &MissingEntry| now < missing.since + Nanos(REPAIR_RETRY_NS_MAX);
         self.missing.as_ref().is_none_or(has_time)
@@ -152,7 +153,7 @@ impl Lane {
         }
     }
 
-    /// All other brokers with a replica of this lane, including those of the previous and of the next replica set.
+    /// All other brokers with a replica of this lane, including the brokers in the previous and the next replica set.
     fn other_replicas(&self, cx: &Cx<'_>) -> Vec<BrokerId> {
         let Some(record) = cx.view.lane(self.id) else { return Vec::new() };
         let mut others: Vec<_> =
@@ -163,7 +164,8 @@ impl Lane {
         others
     }
 
-    /// Whether `brokers` and this broker form a quorum of the lane's replicas, or of the previous replica set.
+    /// Whether `brokers` and this broker together form a quorum in either the lane's current or its previous replica
+    /// set.
     fn is_quorum(&self, cx: &Cx<'_>, brokers: &[BrokerId]) -> bool {
         let Some(record) = cx.view.lane(self.id) else { return false };
         let sets = std::iter::once(&record.replicas[..]).chain(record.previous_replicas.as_deref());
@@ -184,8 +186,8 @@ impl Lane {
         if was_committed && !missing.has_other_version {
             self.mark_entry_lost(cx, &missing);
         } else {
-            // The log rewrites the segment with the other version if it can. Otherwise the log is truncated at the
-            // entry.
+            // If possible, the log rewrites the segment with the other version of the entry. Otherwise the log is
+            // truncated at the entry.
             self.log.give_up_missing(&mut cx.io());
         }
     }
@@ -253,8 +255,8 @@ impl Lane {
         }
     }
 
-    /// Called when another replica does not have the missing entry either. `header` is the entry's header, if that
-    /// replica still has it.
+    /// Called when another replica reports that it is missing the entry too. `header` is the entry's header, if that
+    /// replica still has the header.
     pub fn on_repair_miss(
         &mut self,
         cx: &mut Cx<'_>,
@@ -280,8 +282,8 @@ impl Lane {
         }
     }
 
-    /// Handles another replica's request for this entry. If it is not yet known whether the entry is here, no reply is
-    /// sent, and the other replica asks again.
+    /// Handles another replica's request for this entry. If this replica cannot tell yet whether it has the entry, it
+    /// sends no reply, and the other replica asks again.
     pub fn on_repair_request(
         &mut self,
         cx: &mut Cx<'_>,
@@ -300,9 +302,9 @@ impl Lane {
             None => {}
         }
 
-        // A damaged header hides the rest of its write group, so an unreadable entry may reappear once this log has
-        // repaired an earlier one. No miss is reported until then. Replicas wait only for lower LSNs, so they cannot
-        // deadlock.
+        // A damaged header hides the rest of its write group, so an unreadable entry may become readable once this log
+        // has repaired an earlier one. No miss is reported until then. Replicas wait only for lower LSNs, so they
+        // cannot deadlock.
         let is_miss_final = match self.log.corruption_at(lsn) {
             None => false,
             Some(false) => true,
@@ -316,7 +318,7 @@ impl Lane {
                     repair.reads.push(RepairRead { read, to, lsn, is_miss_final });
                 }
             }
-            // This log ends below the entry, and no repair will extend it.
+            // This log ends before the entry, and no repair will extend the log.
             LaneRead::AtEnd if lsn >= self.log.next_lsn() && !self.log.is_repairing() => {
                 let had_it = self.log.acked_bound().end > lsn;
                 self.send_repair_miss(cx, links, to, lsn, had_it, None);

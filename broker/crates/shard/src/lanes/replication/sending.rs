@@ -1,5 +1,5 @@
-//! Sends entries to followers, byte for byte as they were written. They come from the log's in-memory tail, or from
-//! disk for a follower that is behind.
+//! Sends entries to followers, byte for byte as they were written. The entries come from the log's in-memory tail or,
+//! if the follower is behind, from disk.
 //!
 //! The bytes in flight are limited per follower, so a slow follower uses a bounded amount of memory and does not delay
 //! the others.
@@ -64,7 +64,7 @@ impl Lane {
         links.send_lane_message(cx, to, shard, &control, payload)
     }
 
-    /// Whether a follower may be sent entries that it lacks.
+    /// Whether any follower is missing entries that may be sent to it.
     pub fn has_entries_to_send(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
         let end = self.log.sendable_end();
@@ -174,8 +174,8 @@ impl Lane {
         }
     }
 
-    /// Sends the entries or the snapshot when a disk read for a follower completes. `first` is the LSN of the first
-    /// entry read.
+    /// Called when a disk read for a follower completes. Sends the entries or the snapshot to the follower. `first` is
+    /// the LSN of the first entry read.
     pub fn on_follower_read(
         &mut self,
         cx: &mut Cx<'_>,
@@ -219,8 +219,7 @@ impl Lane {
         LeaderState::Fit
     }
 
-    /// Sends the checkpoint at the start of the log as a snapshot. The follower gets nothing else until it announces
-    /// its position.
+    /// Sends the log's first checkpoint as a snapshot. The follower gets nothing else until it announces its position.
     fn send_snapshot(
         &mut self,
         cx: &mut Cx<'_>,
@@ -301,7 +300,7 @@ impl Lane {
     }
 }
 
-/// Tells every shard that shares a lane with this one that this broker is alive.
+/// Sends a heartbeat to every shard that shares a lane with this shard, to show that this broker is alive.
 pub fn send_heartbeats(cx: &mut Cx<'_>, lanes: &Lanes, links: &mut LinkSender<'_>) {
     let mut peers = BTreeSet::new();
     for lane in lanes.iter().filter(|lane| lane.replica_context.is_some()) {

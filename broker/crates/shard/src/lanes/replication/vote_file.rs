@@ -1,5 +1,5 @@
-//! The file that stores a replica's vote. It is opened or created at startup. After that, each vote costs one write and
-//! one fsync, alternating between the file's two blocks.
+//! The file that stores a replica's vote. The file is opened or created at startup. After that, each vote costs one
+//! write and one fsync, alternating between the file's two blocks.
 //!
 //! A new file gets its final name only once it is durable, so a crash cannot leave a half-written file. If the file is
 //! missing, no vote was ever stored. If the file is unreadable, it is damaged, and the replica does not know its last
@@ -15,7 +15,7 @@ use crate::Cx;
 
 const FOLDER: &str = "votes";
 
-/// The folder with the votes of all replicas in a data directory.
+/// The folder that holds the vote files of all replicas in one data directory.
 pub fn vote_folder(directory: DirectoryId) -> DiskPath {
     DiskPath { directory, relative: FOLDER.into() }
 }
@@ -48,7 +48,7 @@ pub struct VoteFile {
 #[derive(Debug)]
 enum State {
     Closed,
-    /// The disk had no space for a new file with this vote.
+    /// The disk had no space to create a file for this vote.
     AwaitingSpace(Vote),
     /// The file is open, and this is its latest record.
     Open(FileId, VoteRecord),
@@ -56,7 +56,7 @@ enum State {
     Closing(DiskJob<Outcome>),
 }
 
-/// The state after a job, and what the replica is told. An error fails the data directory.
+/// The state after a job, and the event to pass to the replica. An error marks the data directory as failed.
 type Outcome = Result<(State, VoteEvent), DiskError>;
 
 /// The replica that a vote file belongs to.
@@ -80,7 +80,7 @@ impl VoteFile {
         self.state = State::Busy(DiskJob::start(&mut cx.io(), self.owner, work));
     }
 
-    /// Creates the file with this vote, or replaces an unreadable one.
+    /// Creates the file with this vote. Replaces the existing file if that one is unreadable.
     pub fn create(&mut self, cx: &mut Cx<'_>, vote: Vote) {
         assert!(self.is_closed());
         let identity = self.identity;
@@ -125,7 +125,7 @@ impl VoteFile {
         event
     }
 
-    /// Closes a file whose vote is outdated. `on_done` then reports it as unreadable.
+    /// Closes a file whose vote is outdated. `on_done` then reports the file as unreadable.
     pub fn discard(&mut self, cx: &mut Cx<'_>) {
         self.close_with(cx, VoteEvent::Unreadable);
     }
@@ -143,7 +143,7 @@ impl VoteFile {
         }
     }
 
-    /// Whether no disk request is in flight and none will follow.
+    /// True if no disk request is in flight and none will follow.
     pub fn is_closed(&self) -> bool {
         matches!(self.state, State::Closed | State::AwaitingSpace(_))
     }

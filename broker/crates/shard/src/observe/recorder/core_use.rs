@@ -11,7 +11,8 @@ use crate::step::event::CoreSample;
 
 /// Maximum number of periods kept. At ten samples per second, this covers requests of up to 12 s.
 const PERIODS_MAX: usize = 128;
-/// The normal wait for the core at each wake-up, because the shard's kernel I/O workers share that core.
+/// The normal wait for the core at each wake-up. The shard has to wait because its kernel I/O workers run on the same
+/// core.
 const WAKE_UP: Nanos = Nanos::from_micros(25);
 /// CPU utilization at or above which a core counts as fully used.
 const BUSY_PERCENT: u64 = 85;
@@ -89,7 +90,7 @@ impl CoreUse {
 }
 
 impl Period {
-    /// Adds this period's overlap with a request to the request's disturbances.
+    /// If this period overlaps a request, adds the overlap to the request's disturbances.
     pub fn add_to(&self, entry: &mut SlowEntry) {
         let overlap = self.end.min(entry.ended_at) - self.start.max(entry.began_at());
         entry.add(Disturbance::StolenCore, overlap.min(self.stolen));

@@ -30,8 +30,8 @@ use crate::lanes::leaderless::RETRY_WITHIN;
 use crate::lanes::pending::PendingAck;
 use crate::step::event::CoreSample;
 
-/// After a CPU pause, the shard is assumed to read a waiting request within this time, or within a tenth of the pause
-/// if that is longer.
+/// After a CPU pause, the shard is assumed to read a waiting request within this time or within a tenth of the pause,
+/// whichever is longer.
 const READ_WITHIN: Nanos = Nanos::from_millis(10);
 
 #[derive(Debug, Default)]
@@ -46,7 +46,7 @@ pub(crate) struct Recorder {
     memory_waits: Spans,
     /// Time of the latest acknowledgment.
     answered_at: Option<Monotonic>,
-    /// Times of the first and the last refusal for lack of memory since the latest acknowledgment.
+    /// The times of the first and the last memory refusal since the latest acknowledgment.
     refusals: Option<(Monotonic, Monotonic)>,
     idle_pause: Option<IdlePause>,
 }
@@ -61,13 +61,14 @@ struct IdlePause {
 
 impl IdlePause {
     /// Whether the pause may have delayed a batch that was appended at this time. The tolerance grows with the pause,
-    /// because a long pause leaves overdue timers and messages, which the shard may handle before it reads the batch.
+    /// because timers and messages pile up during a long pause, and the shard may handle them before it reads the
+    /// batch.
     fn may_have_delayed(self, appended_at: Monotonic) -> bool {
         appended_at - self.sampled_at < READ_WITHIN.max(Nanos(self.length.0 / 10))
     }
 
     /// Whether to keep this pause instead of a later one. The reply to a delayed request may come several samples after
-    /// the pause, so a shorter pause replaces this pause only after a time equal to this pause's length has passed.
+    /// the pause. A shorter pause therefore replaces this one only after a delay equal to this pause's length.
     fn outweighs(self, later: Self) -> bool {
         self.length > later.length && later.sampled_at - self.sampled_at < self.length
     }
@@ -84,7 +85,7 @@ impl Recorder {
         self.histograms.total_buckets()
     }
 
-    /// Notes the background work that a step leaves in flight.
+    /// Records which background work is still in flight at the end of a step.
     pub fn on_step_end(&mut self, cx: &Cx<'_>, lanes: &Lanes, is_memory_awaited: bool) {
         if !cx.config.records_requests {
             return;
@@ -143,7 +144,8 @@ impl Recorder {
         self.slowest.insert(entry);
     }
 
-    /// Records a batch that the memory budget does not admit. The refusal is quick, but the producer has to wait.
+    /// Records that a batch was refused because of the memory budget. The refusal is quick, but the producer has to
+    /// wait.
     pub fn on_memory_refusal(&mut self, cx: &Cx<'_>, partition: Option<PartitionId>, bytes: u32) {
         if !cx.config.records_requests {
             return;

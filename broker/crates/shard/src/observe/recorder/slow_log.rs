@@ -67,7 +67,7 @@ impl SlowLog {
         self.entries.iter_mut().rev().take_while(move |entry| entry.ended_at > time)
     }
 
-    /// The slowest of the requests that finished within this time, slowest first.
+    /// Returns the slowest requests that finished in the last `within`, slowest first.
     pub fn report(&self, cx: &Cx<'_>, within: Nanos) -> Vec<SlowRequest> {
         let recent =
             self.entries.iter().rev().take_while(|it| cx.now.monotonic - it.ended_at <= within);

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use corelog_base::io::time::{Monotonic, Nanos};
 
-/// Maximum number of spans kept. Older spans are forgotten, so the overlap is underestimated for a request that covers
-/// more spans than this.
+/// Maximum number of spans kept. Older spans are forgotten, so if a request covers more spans than this, its overlap is
+/// underestimated.
 const SPANS_MAX: usize = 256;
 
 #[derive(Debug)]

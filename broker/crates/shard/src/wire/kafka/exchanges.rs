@@ -22,9 +22,9 @@ use crate::wire::rights::Denials;
 use crate::wire::session::Session;
 use crate::wire::session::table::Sessions;
 
-/// A librdkafka producer is assumed to be hanging if it sends no further request for this long after AddOffsetsToTxn,
-/// and is disconnected to wake it up. A healthy producer normally continues within milliseconds, and a slow one merely
-/// has to reconnect.
+/// If a librdkafka producer sends no further request for this long after AddOffsetsToTxn, the broker assumes that the
+/// producer is hanging, and disconnects it to wake it up. A healthy producer normally continues within milliseconds,
+/// and a slow one merely has to reconnect.
 const HANGING_AFTER: Nanos = Nanos::from_secs(5);
 
 /// The exchanges that need to be polled, either now or at a given time.
@@ -89,7 +89,8 @@ impl Exchanges {
             tracing::warn!(%client, "closing the connection of a Kafka client: {reason}");
         }
 
-        // franz-go interprets a graceful close before its first response as a missing login, and fails its records.
+        // If the connection closes gracefully before the first response, franz-go assumes that a login is missing, and
+        // fails its records.
         let is_new =
             |kafka: &KafkaSession| kafka.client_family == ClientFamily::Other && !kafka.has_served;
         let has_unsent_response = session.is_dirty || session.outgoing.has_sends();
@@ -127,7 +128,7 @@ impl ExchangeRunner<'_> {
         }
     }
 
-    /// Takes the connection whose exchange is polled next.
+    /// Dequeues the connection whose exchange is to be polled next.
     pub fn begin_turn(&mut self, cx: &mut Cx<'_>) -> Option<(Turn, Conn)> {
         self.exchanges
             .runnable
@@ -179,7 +180,7 @@ impl ExchangeRunner<'_> {
             self.pacing.add(&session.paying_account(), conn, need);
         }
         if answered.is_some() {
-            // As in Kafka, the timeout of a Produce request does not run while the request waits behind a long poll.
+            // As in Kafka, a Produce request's timeout clock is stopped while the request waits behind a long poll.
             session.incoming.first_byte_at = cx.now.monotonic;
             session.incoming.last_byte_at = cx.now.monotonic;
         }
@@ -216,7 +217,7 @@ impl ExchangeRunner<'_> {
         None
     }
 
-    /// Takes the next request that a connection's exchange makes.
+    /// Takes the next request that a connection's exchange has issued.
     pub fn take_call(&mut self, conn: Conn) -> Option<(Caller, Request)> {
         let session = self.sessions.answerable(conn)?;
         let (number, mut request) = session.kafka.as_mut()?.exchange.as_mut()?.take_call()?;

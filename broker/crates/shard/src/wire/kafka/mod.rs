@@ -32,10 +32,10 @@ const _: () = assert!(FrameKind::from_wire(TICKET_TAG).is_none());
 pub(super) const LENGTH_BYTES: usize = 4;
 pub(super) const START_BYTES: usize = LENGTH_BYTES + 2;
 
-/// A stored batch up to this size is copied into the response, because one system call sends only 64 pieces.
+/// A stored batch up to this size is copied into the response, because one system call can send only 64 pieces.
 const COPIED_BATCH_BYTES_MAX: u32 = 8 << 10;
-/// Maximum number of bytes of small batches that are copied into one response. Beyond this, copying costs more than the
-/// extra system calls.
+/// Limit on the total size of the small batches that are copied into one response. Beyond this size, copying costs more
+/// than the extra system calls.
 const COPIED_BYTES_MAX: u32 = 1 << 20;
 
 const NO_ROOM: &str =
@@ -47,9 +47,10 @@ pub struct KafkaSession {
     produces: Produces,
     exchange: Option<Exchange>,
     client_family: ClientFamily,
-    /// Whether a request other than ApiVersions has been answered, or a Produce request has begun.
+    /// True once a Produce request has begun, or any request other than ApiVersions has been answered.
     has_served: bool,
-    /// When to close the connection in order to wake its client, unless its transaction makes progress first.
+    /// The time at which to close the connection in order to wake the client, unless the client's transaction makes
+    /// progress first.
     wake_client_at: Option<Monotonic>,
     /// The share session, created by the first request that fetches or acknowledges records of a share group.
     share: Option<ShareSession>,
@@ -57,8 +58,7 @@ pub struct KafkaSession {
     fetch: Option<FetchSession>,
     /// Whether the connection is in the queue of [`exchanges::Exchanges`].
     is_runnable: bool,
-    /// Size of the topic list in the response to the latest request. The list's buffers are shared with other
-    /// connections.
+    /// Size of the topic list in the latest response. The list's buffers are shared with other connections.
     list_bytes: usize,
     /// Heap bytes that count against the shard's budget.
     held_bytes: usize,
@@ -120,10 +120,10 @@ impl KafkaSession {
         cx.hold(self.held_bytes);
     }
 
-    /// Whether to stop reading the connection until some batches have their results. This applies backpressure to a
-    /// producer whose batches for other shards or slow disks would otherwise fill the budget and be refused. The number
-    /// of open requests is limited too, because responses are sent in order, so finished requests pile up behind one
-    /// that is waiting.
+    /// Whether to stop reading the connection until some batches have their results. This applies backpressure to the
+    /// producer. Without it, batches that are waiting for other shards or slow disks would fill the budget, and further
+    /// batches would be refused. The number of open requests is limited too. Responses are sent in order, so finished
+    /// requests pile up behind a request that is waiting.
     fn has_too_many_batches(&self, cx: &Cx<'_>) -> bool {
         self.produces.open_batch_count() >= KAFKA_OPEN_BATCHES_MAX
             || self.produces.open_request_count() > KAFKA_OPEN_BATCHES_MAX
@@ -187,7 +187,7 @@ pub(super) fn continue_reading(cx: &Cx<'_>, sessions: &mut Sessions, conn: Conn)
 /// Queues a response. Takes a new buffer reference for each stored batch in the response.
 fn send_response(cx: &mut Cx<'_>, sessions: &mut Sessions, conn: Conn, response: &Encoded) {
     // Check the memory again before copying. One commit can complete hundreds of fetches in a single step, and all of
-    // those fetches were admitted before any of them had copied its batches.
+    // those fetches were admitted before any batches were copied.
     let lens = response.batches.iter().map(|(_, batch)| batch.len);
     let copied_bytes: u32 = lens.filter(|len| *len <= COPIED_BATCH_BYTES_MAX).sum();
     let may_copy = (1..=COPIED_BYTES_MAX).contains(&copied_bytes)

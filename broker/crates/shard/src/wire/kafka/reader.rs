@@ -1,4 +1,5 @@
-//! Parses the bytes from a Kafka client: passes its batches to the caller, and starts exchanges for its other requests.
+//! Parses the bytes from a Kafka client. Passes the client's batches to the caller, and starts exchanges for all other
+//! requests.
 
 use corelog_api::{Batch, Caller, ProduceRequest, Request, Ticket};
 use corelog_base::io::connection::Conn;
@@ -29,7 +30,7 @@ use crate::wire::session::{Session, Wait};
 /// A connection's Produce requests, excluding their batches, may hold an eighth of the budget, but at least this much.
 const PRODUCES_BYTES_MIN: usize = 4 << 20;
 
-/// A batch for `dispatch`. Once it has been accepted, the caller must call [`KafkaReader::consume_batch`].
+/// A batch for `dispatch`. Once `dispatch` has accepted the batch, the caller must call [`KafkaReader::consume_batch`].
 pub(crate) struct KafkaBatch {
     pub caller: Caller,
     pub request: Request,
@@ -41,7 +42,8 @@ pub(crate) struct KafkaBatch {
 enum Read {
     /// This many bytes were consumed. See [`ProduceStep::Consumed`].
     Consumed(usize),
-    /// This many bytes name a topic that the client may not write to. See [`ProduceStep::Denied`].
+    /// The next bytes, of this length, name a topic that the client is not allowed to write to. See
+    /// [`ProduceStep::Denied`].
     Denied(usize),
     Batch(BatchToAppend),
     /// The next part is incomplete, and needs a buffer of this size.
@@ -52,12 +54,12 @@ enum Read {
     WaitForResults,
     /// A complete login request of this size.
     Login(usize),
-    /// The next request needs a login, and the session has none.
+    /// The next request requires a login, and the session has not logged in.
     LoginMissing,
 }
 
-/// Reads requests from Kafka clients. These clients send no hello, so any request may be the one that logs the session
-/// in, or that assigns the session's connection slot and quotas.
+/// Reads requests from Kafka clients. These clients send no hello, so the session may be logged in, or be assigned its
+/// connection slot and quotas, during any request.
 pub(crate) struct KafkaReader<'a> {
     pub(in crate::wire) sessions: &'a mut Sessions,
     pub(in crate::wire) claims: &'a mut Claims,
@@ -110,7 +112,7 @@ impl KafkaReader<'_> {
                     if let Some(admission) = &admission {
                         self.quotas.begin_kafka(cx, session, admission);
                     }
-                    // Add to `skip` instead of overwriting it, because an item without bytes can be read while earlier
+                    // Add to `skip` instead of overwriting it, because a zero-length item can be read while earlier
                     // bytes are still being dropped.
                     session.incoming.skip += bytes.saturating_sub(have) as u64;
                     unparsed.consume(session, bytes.min(have));
@@ -178,8 +180,8 @@ impl KafkaReader<'_> {
         }
     }
 
-    /// Refuses the request part that begins with `start` for lack of memory, and drops its `bytes`. Only a batch can be
-    /// refused with an error code. For any other part, the connection is closed.
+    /// Refuses part of a request because memory is short, and drops the part's `bytes`. The part begins with `start`.
+    /// Only a batch can be refused with an error code. For any other part, the connection is closed.
     #[cold]
     fn refuse_for_memory(
         &mut self,
@@ -223,7 +225,8 @@ impl KafkaReader<'_> {
     }
 }
 
-/// The API key of the next request. Returns `None` if these bytes are not the start of a request, or are too few.
+/// The API key of the next request. Returns `None` if these bytes do not start a request, or if too few of them have
+/// arrived.
 fn key_of_next_request(cx: &Cx<'_>, session: &Session, rest: Option<Piece>) -> Option<i16> {
     let rest = rest.filter(|_| !session.is_within_kafka_request())?;
     let &[.., k0, k1] = cx.memory.piece(rest).first_chunk::<START_BYTES>()?;
@@ -245,7 +248,8 @@ fn client_id_of_next_request<'m>(
     str::from_utf8(text.get(..len)?).ok()
 }
 
-/// Reads the next part of a connection's bytes. An error is the reason to close the connection.
+/// Reads the next part of a connection's bytes. An error means that the connection must be closed, and gives the
+/// reason.
 fn read_next(
     cx: &mut Cx<'_>,
     session: &mut Session,
@@ -343,7 +347,8 @@ fn read_next(
     Ok(read)
 }
 
-/// Starts a Produce request as soon as its API key has arrived, and any other request once it has arrived in full.
+/// Starts a Produce request as soon as its API key has arrived. Starts any other request once the whole request has
+/// arrived.
 fn begin_request(
     kafka: &mut KafkaSession,
     bytes: &[u8],
@@ -386,7 +391,8 @@ fn begin_request(
     let Some(request) = bytes.get(LENGTH_BYTES..end) else { return Ok(Read::Need(end)) };
     let exchange = match new_exchange(request) {
         Ok(exchange) => exchange,
-        // Only decoding shows how much memory a request takes, so each attempt asks for twice as much.
+        // A request's memory use is known only after decoding, so each attempt asks for twice as much memory as the
+        // previous one.
         Err(DecodeError::TooLarge) => {
             return Ok(Read::NeedHeap(2 * room_bytes().max(RECEIVE_BYTES)));
         }

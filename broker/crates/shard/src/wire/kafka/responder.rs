@@ -1,4 +1,4 @@
-//! Receives the results of a Kafka client's batches and calls, and responds to its Produce requests.
+//! Receives the results of a Kafka client's batches and calls, and responds to the client's Produce requests.
 
 use corelog_api::{Refusal, Reply};
 use corelog_base::io::connection::Conn;

@@ -5,8 +5,8 @@
 //! metadata registers the new process.
 //!
 //! The link to a host that has lost power closes within seconds, so a process that is refused for longer must be a
-//! copy. The copy gives up, because it would otherwise be admitted the next time the original restarts. A process that
-//! starts on an empty disk with the id of a running broker gives up too.
+//! copy. The copy gives up, because otherwise it would be admitted the next time the original restarts. A process also
+//! gives up if it starts on an empty disk and uses the id of a running broker.
 
 use corelog_api::Refusal;
 use corelog_controller::admission::AdmissionWait;
@@ -30,8 +30,8 @@ pub(super) const STILL_RUNNING: Refusal =
 const REFUSALS_AS_COPY_MAX: u32 = 16;
 
 impl Links {
-    /// Whether the broker process identified by `life` would displace that broker's registered process, to which this
-    /// shard has a link.
+    /// Whether the process identified by `life` would displace the same broker's registered process while this shard
+    /// still has a link to the registered process.
     pub fn would_displace(&self, cx: &Cx<'_>, (broker, shard): PeerShard, life: u64) -> bool {
         let Some(registered) = cx.view.broker(broker).map(|record| record.life) else {
             return false;
@@ -40,9 +40,9 @@ impl Links {
             return false;
         }
 
-        // An idle link can stay open unnoticed after its process has died, and must not hold up the new process's
-        // registration. For the metadata link, therefore, only the link between the two brokers' shard 0 is checked.
-        // That link is never idle, because each refusal sends a frame over it.
+        // An idle link can stay open unnoticed after the process at its other end has died. Such a link must not delay
+        // the new process's registration. For the metadata link, therefore, only the link between the two brokers'
+        // shard 0 is checked. That link is never idle, because each refusal sends a frame over it.
         let is_for_metadata = cx.config.shard == ShardId(0) && shard == ShardId(0);
         let last = if is_for_metadata { ShardId(0) } else { ShardId(u16::MAX) };
         let mut links = self.links.range((broker, ShardId(0))..=(broker, last));
@@ -71,7 +71,7 @@ impl Links {
     }
 }
 
-/// Whether the refusing broker has a link to another process with this broker's id.
+/// Whether the refusing broker has a link to another process that uses this broker's id.
 pub(super) fn says_original_runs(error: &ErrorReply) -> bool {
     error.message == STILL_RUNNING.message
         || error.message.contains(AdmissionWait::FormerRuns.reason())

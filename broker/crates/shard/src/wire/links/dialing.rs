@@ -113,7 +113,7 @@ impl Links {
         }
     }
 
-    /// Whether this address belongs to the host of a known broker.
+    /// Whether this address belongs to a host that runs a known broker.
     pub fn is_host_of_broker(&self, cx: &Cx<'_>, peer: RemoteAddr) -> bool {
         let is_there = |address: &SocketAddr| peer_of(*address).address == peer.address;
         cx.config.cluster_brokers.iter().filter_map(|(_, address)| address.as_ref()).any(is_there)
@@ -154,7 +154,7 @@ impl Links {
         sessions.watch(conn);
     }
 
-    /// Removes a link that is no longer needed. Returns whether it was established.
+    /// Removes a link that is no longer needed. Returns true if the link had been established.
     pub fn remove_link(
         &mut self,
         cx: &mut Cx<'_>,

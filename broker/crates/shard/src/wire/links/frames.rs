@@ -26,16 +26,16 @@ const NOT_CERTIFIED: Refusal = Refusal::new(
     "a link needs the certificate of the broker that it names: give that broker the same `cluster.key`",
 );
 
-/// A frame from another broker, for the rest of the shard.
+/// A frame from another broker, to be handled by the rest of the shard.
 pub(crate) enum LinkInput {
-    /// An inbound connection claims to be from a broker of this cluster.
+    /// An inbound connection claims to be from a broker in this cluster.
     Hello { conn: Conn, ticket: Ticket, hello: PeerHello },
     /// The dialed broker has replied with its identity.
     HelloReply { conn: Conn, dialed: PeerShard, reply: PeerHelloReply },
     /// The dialed broker has rejected this broker, or has sent something other than a reply. The caller closes the
     /// link.
     HelloFailed { conn: Conn, dialed: PeerShard, error: Option<ErrorReply> },
-    /// A message on an established link. The caller returns `control` with [`Links::recycle`].
+    /// A message on an established link. The caller must hand `control` back through [`Links::recycle`].
     Message { from: PeerShard, message: PeerMessage, control: Vec<u8> },
     /// A request that the other broker has relayed for one of its clients. The reply goes to `conn`.
     Relayed { conn: Conn, ticket: Ticket, relay: Box<Relay> },
@@ -45,7 +45,7 @@ pub(crate) enum LinkInput {
 
 /// The shard component that a message from another broker is addressed to.
 pub(crate) enum PeerMessage {
-    /// Replication of a lane. The payload is valid only while the frame is handled.
+    /// A replication message for a lane. The payload is valid only while the frame is being handled.
     Lane {
         payload: Piece,
     },
@@ -108,7 +108,7 @@ pub(in crate::wire) fn decode_answer_of_peer(
             error = ErrorReply::decode(control).ok();
             cx.counters.peer_errors += 1;
             if is_established {
-                // An older broker may reply that it does not know a kind of message.
+                // An older broker may reply that it does not recognize a message kind.
                 return Input::Handled;
             }
         }

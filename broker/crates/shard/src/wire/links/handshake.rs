@@ -1,7 +1,8 @@
 //! Handshake between brokers: both sides identify themselves before any other message.
 //!
-//! It keeps out brokers of other clusters, removed brokers, and brokers whose disks are outdated, retired or not
-//! admitted yet. Such disks may lack votes, so the broker could vote twice. [`copies`](super::copies) keeps out a second process of a broker.
+//! The handshake keeps out brokers of other clusters, removed brokers, and brokers whose disks are outdated, retired or
+//! not admitted yet. Such disks may be missing votes that the broker has cast, so the broker could vote twice.
+//! [`copies`](super::copies) keeps out a second process of a broker.
 
 use corelog_api::refusal::REMOVED;
 use corelog_api::{Refusal, Ticket};
@@ -36,11 +37,11 @@ const OTHER_DISKS: Refusal = Refusal::new(
      data again. `corelogd recover` still accepts its files",
 );
 
-/// Delay from the first rejection of this broker's empty data directories until the broker asks to be admitted with
+/// After this broker's empty data directories are first rejected, it waits this long before asking to be admitted with
 /// them. The other brokers respond within this time.
 const CLAIM_DELAY: Nanos = Nanos::from_millis(REDIAL_MS_MAX);
-/// How long to postpone asking for admission after another broker reports that this broker's former process is still
-/// running. That broker repeats its report within this time.
+/// When another broker reports that this broker's former process is still running, the request for admission is
+/// postponed by this long. The other broker repeats its report within this time.
 const CLAIM_PAUSE: Nanos = Nanos::from_millis(3 * REDIAL_MS_MAX);
 
 fn identity(cx: &Cx<'_>) -> PeerIdentity {
@@ -57,15 +58,15 @@ fn identity(cx: &Cx<'_>) -> PeerIdentity {
     }
 }
 
-/// Whether the broker's disks are an old copy, by the age recorded in the metadata.
+/// Whether the broker's disks are an old copy, according to the age recorded in the metadata.
 pub(super) fn has_stale_disks(view: &View, from: &PeerIdentity) -> bool {
     let known = view.broker(from.broker).filter(|known| known.incarnation == from.incarnation);
     known.is_some_and(|known| known.is_disk_rollback(from.life, from.age))
 }
 
 impl Links {
-    /// Checks the identity of a broker against the metadata and earlier handshakes, and remembers it. Returns whether
-    /// this is a new process of the broker.
+    /// Checks a broker's identity against the metadata and against earlier handshakes, and remembers the identity.
+    /// Returns true if the broker is running in a new process.
     fn check_identity(
         &mut self,
         cx: &Cx<'_>,
@@ -107,12 +108,12 @@ impl Links {
             self.invalidate_links();
         }
 
-        // Handshakes can arrive out of order. A lower age marks an older process.
+        // Handshakes can arrive out of order. A lower age indicates an earlier process.
         Ok(before.is_none_or(|before| before.life != from.life && before.age <= from.age))
     }
 
-    /// Returns the identity from this broker id's last handshake, if that incarnation was admitted in a metadata
-    /// version that this shard's view has not reached yet.
+    /// Returns the identity that the given broker presented in its last handshake, but only if that incarnation was
+    /// admitted in a metadata version newer than this shard's view.
     ///
     /// Such an incarnation is trusted even though the view cannot confirm it. The incarnation may be the controller
     /// leader, which is this broker's only source of a newer view.
@@ -144,8 +145,8 @@ impl Links {
                 .is_some_and(|known| known != from.incarnation)
     }
 
-    /// Whether the hello comes from empty data directories of this cluster that cannot participate until they are
-    /// admitted.
+    /// Whether the hello comes from a broker whose data directories are empty, belong to this cluster, and must be
+    /// admitted before the broker can participate.
     pub fn needs_admission(&self, cx: &Cx<'_>, hello: &PeerHello, is_gone: bool) -> bool {
         let from = &hello.from;
         let is_other_member = from.cluster == cx.config.cluster && from.broker != cx.config.broker;
@@ -164,11 +165,12 @@ impl Links {
         }
     }
 
-    /// Called when this broker has never had metadata and is rejected. Lets later hellos ask for admission. Returns
-    /// true if the rejection only says that the broker id has had other data directories.
+    /// Called when another broker rejects this broker, and this broker has never had metadata. Lets later hellos ask
+    /// for admission. Returns true if the only reason for the rejection is that this broker id previously had other
+    /// data directories.
     ///
     /// The claim is postponed while any broker reports that it can still reach another process with this broker id. The
-    /// controller leader alone cannot decide that, because it may be cut off from that process.
+    /// controller leader cannot decide this alone, because the leader may be cut off from that process.
     pub fn plan_claim(&mut self, cx: &Cx<'_>, error: &ErrorReply) -> bool {
         let now = cx.now.monotonic;
         if says_original_runs(error) {
@@ -198,9 +200,9 @@ impl Links {
 
     /// The incarnation that a broker must have, if known.
     ///
-    /// For a registered broker, this is the one in the metadata. For founders that are not registered yet and for
-    /// removed brokers that still vote, it is the one from their first handshake with this process, because they may
-    /// have voted. Joining brokers have not voted, so their disks may still be replaced.
+    /// For a registered broker, this is the incarnation in the metadata. Unregistered founders, and removed brokers
+    /// that are still voters, may already have voted. They must therefore keep the incarnation from their first
+    /// handshake with this process. Joining brokers have not voted, so their disks may still be replaced.
     fn known_incarnation(&self, cx: &Cx<'_>, broker: BrokerId) -> Option<Incarnation> {
         let state = cx.view.state();
         if let Some(incarnation) = state.incarnation_of(broker) {
@@ -214,9 +216,9 @@ impl Links {
         self.known_identities.get(&broker).map(|met| met.incarnation).filter(|_| may_vote)
     }
 
-    /// Whether both brokers can belong to the same cluster, judging by their metadata. If not, this broker sends
-    /// nothing, because a newly founded cluster could overwrite the data of an existing one. Both brokers detect the
-    /// mismatch, since each dials the other.
+    /// True if the metadata of the two brokers can belong to the same cluster. If not, this broker sends nothing,
+    /// because a newly founded cluster could overwrite the data of an existing one. Both brokers detect the mismatch,
+    /// since each dials the other.
     fn shares_metadata(&mut self, relation: PeerRelation, reply: &PeerHelloReply) -> bool {
         let broker = reply.from.broker;
         let can_share = relation.agrees_with(reply.relation);
@@ -295,7 +297,7 @@ pub(crate) struct Handshakes<'a> {
 }
 
 impl Handshakes<'_> {
-    /// Refuses a broker with empty data directories for now. That broker logs the reason, and dials again.
+    /// Temporarily refuses a broker whose data directories are empty. That broker logs the reason, and dials again.
     pub fn defer_claim(
         &mut self,
         cx: &mut Cx<'_>,
@@ -345,8 +347,8 @@ impl Handshakes<'_> {
         }
     }
 
-    /// Called when the dialed broker has replied with its identity. If that establishes the link, returns whether the
-    /// broker is running in a new process.
+    /// Called when the dialed broker has replied with its identity. If the reply establishes the link, returns whether
+    /// the broker is running in a new process.
     pub fn on_peer_hello_reply(
         &mut self,
         cx: &mut Cx<'_>,

@@ -7,8 +7,9 @@
 //! direction. For the other direction the remote broker dials a link of its own ([`handshake`]). Only the reply to a
 //! relayed request comes back on the same connection.
 //!
-//! Messages may be lost, either along with their link or because there is no link ([`send`]). Messages of one link
-//! arrive in order, and never after messages of a later link from the same shard. [`frames`] decodes the received ones.
+//! A message may be lost because its link fails or because there is no link ([`send`]). Messages on one link arrive in
+//! order. They never arrive after messages that the same shard sent on a later link. [`frames`] decodes received
+//! messages.
 
 mod copies;
 mod dialing;
@@ -48,15 +49,15 @@ pub(crate) struct Links {
     next_dial: u64,
     /// Buffer for the control part of the frame being handled.
     control: Vec<u8>,
-    /// Addresses learned from the brokers themselves, or from their host names. The configuration and the view may lack
-    /// a joining broker, or have an old address for a broker that was down.
+    /// Addresses that the brokers announced, or that were resolved from their host names. The configuration and the
+    /// view may omit a joining broker, or may list an old address for a broker that was down.
     announced_addresses: BTreeMap<BrokerId, SocketAddr>,
     /// Reasons why other brokers rejected this broker. Each reason is logged once.
     refusals: BTreeSet<String>,
-    /// The time from which this broker asks to be admitted with empty data directories, in place of its former ones.
-    /// Set once another broker has rejected the empty directories.
+    /// From this time on, this broker asks to be admitted with empty data directories that replace its former ones. Set
+    /// once another broker has rejected the empty directories.
     claims_from: Option<Monotonic>,
-    /// The rejection after which this process gave up, see [`copies`].
+    /// The rejection that made this process give up. See [`copies`].
     final_rejection: Option<(BrokerId, String)>,
     /// The remote shards to which transactions have sent messages. They need not share a lane with this shard.
     demanded: BTreeSet<PeerShard>,
@@ -72,17 +73,18 @@ struct Incoming {
 struct Link {
     /// Address of the current or next attempt.
     address: SocketAddr,
-    /// All known addresses, the most likely first. A broker that has moved is not at the address in the view.
+    /// All known addresses, the most likely first. If a broker has moved, its address in the view is out of date.
     addresses: Vec<SocketAddr>,
     state: LinkState,
     /// Upper bound on the next backoff. Doubles with each failure.
     backoff: Nanos,
     /// Whether the link was up at some point and has been down since.
     was_up: bool,
-    /// Whether the host refused the last attempt, meaning that it is reachable but no broker is listening there.
+    /// Whether the host refused the last attempt, which means that the host is reachable but no broker is listening
+    /// there.
     is_refused: bool,
-    /// How many times, since the link was last up, the other broker has refused this process for running on copied
-    /// disks.
+    /// Number of times that the other broker has refused this process because it runs on copied disks. Counted since
+    /// the link was last up.
     refusals_as_copy: u32,
     /// Why the other broker has rejected the last attempt.
     rejection: Option<String>,
@@ -126,7 +128,7 @@ impl Default for Links {
 }
 
 impl Link {
-    /// Moves on to the next address, because the current address has no broker or the wrong broker.
+    /// Moves on to the next address, because no broker, or the wrong broker, is listening at the current address.
     fn try_next_address(&mut self) {
         let at = self.addresses.iter().position(|address| *address == self.address);
         let next = at.map_or(0, |at| at + 1);
@@ -153,7 +155,7 @@ impl Links {
         self.due_at
     }
 
-    /// Stores a broker's address, which the view may lack.
+    /// Stores a broker's address, because the view may not contain it.
     pub fn learn_address(&mut self, broker: BrokerId, address: SocketAddr) {
         let is_new = self.announced_addresses.insert(broker, address) != Some(address);
         if self.announced_addresses.len() > BROKERS_MAX {
@@ -164,7 +166,7 @@ impl Links {
         }
     }
 
-    /// Brokers with an established link to their shard 0.
+    /// Returns each broker for which the link to its shard 0 is established.
     pub fn brokers_up(&self) -> Vec<BrokerId> {
         let first = self.links.keys().filter(|peer_shard| peer_shard.1 == ShardId(0));
         first

@@ -13,7 +13,7 @@ use crate::Cx;
 use crate::wire::Connections;
 use crate::wire::session::table::Sessions;
 
-/// Number of incomplete sends at which a link stops accepting entries. Small sends hold 8 KiB of slots each.
+/// A link stops accepting entries once it has this many incomplete sends. Even a small send holds 8 KiB of slots.
 const PEER_SENDS_MAX: usize = 64;
 
 /// Queues frames on existing links. It cannot modify a link.
@@ -40,7 +40,7 @@ impl LinkSender<'_> {
         self.send_peer(cx, to, ShardId(0), FrameKind::PeerCut, message, &[]);
     }
 
-    /// Sends this broker's health report to all brokers to which there is a link.
+    /// Sends this broker's health report to every broker that it has a link to.
     pub fn broadcast_health(&mut self, cx: &mut Cx<'_>, report: &[u8]) {
         for broker in self.links.brokers_up() {
             self.send_peer(cx, broker, ShardId(0), FrameKind::PeerHealth, report, &[]);
@@ -53,8 +53,9 @@ impl LinkSender<'_> {
         self.send_peer(cx, leader, ShardId(0), FrameKind::PeerRelay, &relay.encode(), &[])
     }
 
-    /// Sends a frame to a shard of another broker, and retains the payload's buffers until it is sent. Returns false if
-    /// there is no link or its queue is full. The message is then lost, as it could be on the network.
+    /// Sends a frame to a shard of another broker, and retains the payload's buffers until the frame has been sent.
+    /// Returns false if there is no link or its queue is full. The message is then lost, just as if the network had
+    /// dropped it.
     ///
     /// # Panics
     /// If control and payload are longer than `FRAME_BYTES_HARD`.
@@ -70,7 +71,7 @@ impl LinkSender<'_> {
         self.send_on_link(cx, self.links.conn_to((to, shard)), kind, control, payload)
     }
 
-    /// Like [`Self::send_peer`], but on a connection whose handshake need not be complete.
+    /// Like [`Self::send_peer`], but also works on a connection whose handshake is incomplete.
     pub fn send_on_link(
         &mut self,
         cx: &mut Cx<'_>,
@@ -119,7 +120,7 @@ impl LinkSender<'_> {
 }
 
 impl Links {
-    /// Sends a transaction message. The first message for a shard is dropped, and causes the link to be dialed.
+    /// Sends a transaction message. The first message to a given shard is dropped, and only triggers dialing the link.
     pub fn send_commit_message(
         &mut self,
         cx: &mut Cx<'_>,

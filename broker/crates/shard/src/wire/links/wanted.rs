@@ -28,8 +28,8 @@ fn want(wanted: &mut WantedLinks, peer_shard: PeerShard, address: SocketAddr) {
 }
 
 impl Links {
-    /// Shard 0 needs a link to shard 0 of every broker, for the metadata. Each shard needs links to the shards that
-    /// have the other replicas of its lanes, and to those that its transactions have needed.
+    /// Shard 0 needs a link to shard 0 of every broker, for the metadata. Every shard also needs links to the shards
+    /// that host its lanes' other replicas, and to the shards that its transactions have contacted.
     ///
     /// The first address is the one in the view. That address may be outdated, because if all brokers moved at the same
     /// time, none of them could register its new address. The fallback is then the address announced by the broker
@@ -81,8 +81,8 @@ impl Links {
         self.links.keys().filter(|peer_shard| !wanted.contains_key(peer_shard)).copied().collect()
     }
 
-    /// Returns the connections to brokers that were removed, or whose disks turned out after the handshake to be
-    /// retired or an old copy.
+    /// Returns the connections to removed brokers. Also returns the connections to brokers whose disks were found,
+    /// after the handshake, to be retired or an old copy.
     pub fn outdated(&self, cx: &Cx<'_>, is_gone: impl Fn(BrokerId) -> bool) -> Vec<Conn> {
         let is_outdated = |other: &PeerIdentity| {
             has_stale_disks(cx.view, other) || self.has_other_disks(cx, other)

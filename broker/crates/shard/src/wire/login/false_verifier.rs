@@ -1,8 +1,8 @@
 //! A decoy verifier that stands in for an unknown user. No password matches the decoy.
 //!
 //! SCRAM reveals the salt and iteration count to any unauthenticated client, and each tool that sets passwords has its
-//! own conventions for both. A decoy therefore imitates the salt format and iteration count of a real verifier, its
-//! model. Many unknown names then look the same as any real user.
+//! own conventions for both. A decoy therefore imitates the salt format and iteration count of a real verifier, which
+//! is called its model. As a result, every real user looks the same as many unknown names.
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Wall;
@@ -10,10 +10,10 @@ use corelog_controller::access::AccessTable;
 use corelog_protocol::scram::{ITERATIONS_MIN, Mechanism, SALT_BYTES, Verifier};
 use corelog_protocol::secret::Secret;
 
-/// Only this many users can serve as models, which bounds the work that an unauthenticated client can cause.
+/// At most this many users can serve as models. The limit bounds the work that an unauthenticated client can cause.
 const MODELS_MAX: usize = 1_024;
 
-/// Kafka's Java tools write a random number in base 36 as the salt.
+/// Kafka's Java tools generate a salt by writing a random number in base 36.
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
 /// The leading digits of a base-36 salt from Kafka's Java tools are not uniformly distributed, so a decoy copies this
@@ -46,7 +46,7 @@ pub(super) fn false_verifier(
     Verifier { salt, iterations, stored_key: key.clone(), server_key: key }
 }
 
-/// Chooses the model by rendezvous hashing. A new or deleted user then changes the model of only a few names.
+/// Chooses the model by rendezvous hashing. Adding or deleting a user then changes the model for only a few names.
 fn model_of<'a>(
     secret: &Secret,
     access: &'a AccessTable,

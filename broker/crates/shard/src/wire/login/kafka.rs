@@ -1,8 +1,9 @@
-//! Logins in the Kafka protocol. SaslHandshake names the mechanism, and SaslAuthenticate carries its messages. A client
-//! may repeat both on an open connection (KIP-368).
+//! Logins in the Kafka protocol. SaslHandshake names the mechanism, and SaslAuthenticate carries the mechanism's
+//! messages. A client may repeat both on an open connection (KIP-368).
 //!
 //! Before logging in, a client may send only these two requests and ApiVersions. A client with a certificate does not
-//! need SASL, because its first other request logs it in. If it uses SASL anyway, SASL determines the principal.
+//! need SASL, because it is logged in automatically when it first sends any other request. If the client uses SASL
+//! anyway, SASL determines the principal.
 
 use corelog_base::io::connection::{Conn, Transport};
 use corelog_base::limits::FRAME_BYTES_PRE_HELLO;
@@ -36,22 +37,23 @@ pub(super) enum Envelope {
     Bare,
 }
 
-/// The result of checking a connection's next bytes against its login state.
+/// The result of checking a connection's next bytes against the connection's login state.
 pub(in crate::wire) enum Screened {
-    /// The bytes begin an ordinary request that the session may make.
+    /// The next bytes are the start of an ordinary request, and the session is allowed to make that request.
     Ordinary,
-    /// The decision needs this many bytes.
+    /// This many bytes must arrive before a decision is possible.
     Need(usize),
     /// The client's last login message has not been answered yet.
     Wait,
     /// The bytes begin with a complete login request of this size, including its length prefix.
     Login(usize),
-    /// The bytes begin an ordinary request, and the session has not logged in.
+    /// The next bytes are the start of an ordinary request, but the session has not logged in.
     LoginMissing,
 }
 
 impl SessionLogin {
-    /// Examines the start of a request, on a broker with a cluster key. An error is the reason to close the connection.
+    /// Examines the start of a request, on a broker with a cluster key. An error means that the connection must be
+    /// closed, and gives the reason.
     pub(in crate::wire) fn screen(&self, phase: Phase, bytes: &[u8]) -> Result<Screened, String> {
         if self.attempt.is_some() && !self.awaits_message() {
             return Ok(Screened::Wait);
@@ -103,7 +105,7 @@ impl SessionLogin {
 }
 
 impl LoginHandler<'_> {
-    /// Handles a login request, without its length prefix.
+    /// Handles a login request. `request` excludes the length prefix.
     pub(in crate::wire) fn on_kafka_login(&mut self, cx: &mut Cx<'_>, conn: Conn, request: &[u8]) {
         let Some(session) = self.sessions.answerable(conn) else { return };
         cx.counters.kafka_requests += 1;
@@ -192,7 +194,8 @@ impl LoginHandler<'_> {
         Ok(())
     }
 
-    /// Logs in a Kafka client that has not used SASL, or closes its connection if it has no certificate either.
+    /// Logs in a Kafka client by its certificate when the client has not used SASL. Closes the connection if there is
+    /// no certificate.
     pub(in crate::wire) fn log_in_without_sasl(&mut self, cx: &mut Cx<'_>, conn: Conn) {
         match self.log_in_by_certificate(cx, conn) {
             Ok(()) => self.sessions.set_phase(conn, Phase::Open),

@@ -1,8 +1,8 @@
 //! The steps of each login mechanism. The steps have access to the users and the broker's settings, but know nothing
 //! about connections or protocols.
 //!
-//! An unknown user goes through the same steps as a wrong password, because the unknown user gets a decoy verifier that
-//! no password matches.
+//! A login as an unknown user goes through the same steps as a login with a wrong password, because the unknown user
+//! gets a decoy verifier that no password matches.
 
 use corelog_api::Refusal;
 use corelog_base::io::connection::{KeyHolder, Transport};
@@ -29,14 +29,15 @@ pub(super) struct Identity {
     pub proof: Proof,
 }
 
-/// The credential behind an identity. The session ends when the credential does.
+/// The credential behind an identity. The session ends when the credential becomes invalid.
 #[derive(Debug)]
 pub(super) enum Proof {
     Password(CredentialId),
     Token {
         expires_at: Wall,
     },
-    /// The certificate is in the connection's transport, and the principal was derived from it with this naming.
+    /// The certificate is in the connection's transport, and these naming rules derived the principal from the
+    /// certificate.
     Certificate(CertificateNaming),
     ClusterKey,
 }
@@ -66,7 +67,7 @@ impl Stage {
         matches!(self, Self::Chosen(_) | Self::Challenged(_))
     }
 
-    /// Whether the client's next message can be a guess at a secret.
+    /// Whether the client could use its next message to guess a secret.
     pub fn checks_secret(&self) -> bool {
         !matches!(self, Self::Chosen(Mechanism::Scram(_)))
     }
@@ -78,13 +79,13 @@ pub(super) enum Input<'a> {
     Verdict(Verdict),
 }
 
-/// The result of a step that has not failed.
+/// The result of a successful step.
 pub(super) enum Progress {
     /// Send these bytes to the client.
     Challenge(Stage, Vec<u8>),
     /// The driver must check this credential.
     Verify(Stage, Credential),
-    /// The login has succeeded. The bytes are the server's last message, which only SCRAM has.
+    /// The login has succeeded. The bytes are the server's final message. Only SCRAM sends such a message.
     Proved(Identity, Vec<u8>),
 }
 
@@ -102,13 +103,13 @@ pub(super) enum Failure {
     Wrong { reason: String, user: Option<Principal> },
     /// This broker does not know the current users yet.
     Recovering,
-    /// The mapping rules in `tls.principal` have never been in effect, so a certificate has no name.
+    /// The mapping rules in `tls.principal` have never been in effect, so a certificate cannot be mapped to a name.
     NamingNotInForce,
-    /// The metadata of this broker is corrupt or has failed, so it may lack a revocation.
+    /// This broker's metadata is corrupt or has failed, so the broker may have missed a revocation.
     MetadataLost,
     /// The driver could not check the credential now, or the user's password was set during the attempt.
     Busy,
-    /// The client's address has failed so often that the delay before its next attempt would be too long.
+    /// So many logins from the client's address have failed that the delay before the next attempt would be too long.
     TooManyFailures,
     /// The credentials are correct, but the principal's connection quota is used up.
     TooManyConnections,
@@ -187,7 +188,8 @@ impl Failure {
     }
 }
 
-/// The mechanisms that a connection may use. Without TLS only SCRAM is possible, since the others send the secret.
+/// The mechanisms that a connection may use. Without TLS only SCRAM is possible, because the other mechanisms transmit
+/// the secret.
 pub(super) fn offered(config: &ShardConfig, transport: &Transport) -> Vec<Mechanism> {
     let Some(security) = &config.security else { return Vec::new() };
     let has_tls = *transport != Transport::Plain;
@@ -205,7 +207,7 @@ pub(super) fn identify_certificate(
     transport: &Transport,
 ) -> Result<Identity, Failure> {
     match transport {
-        // The superuser needs no metadata, so that an operator can reach a cluster without a quorum.
+        // The superuser needs no metadata, so that an operator can log in even if the cluster has no quorum.
         Transport::ClusterKey(KeyHolder::Superuser) => {
             Ok(Identity { principal: None, proof: Proof::ClusterKey })
         }
@@ -240,7 +242,7 @@ pub(super) fn has_password(cx: &Cx<'_>, principal: &Principal) -> bool {
 }
 
 /// Fails if the view is incomplete or dates from before this broker's startup. Such a view may contain a deleted user,
-/// or lack a user that exists.
+/// or may be missing an existing user.
 fn check_users_are_known(cx: &Cx<'_>) -> Result<(), Failure> {
     if cx.view.is_incomplete() {
         Err(Failure::MetadataLost)
@@ -257,8 +259,8 @@ fn identity(principal: Result<Principal, NameError>, proof: Proof) -> Result<Ide
     Ok(Identity { principal: Some(principal), proof })
 }
 
-/// Runs the steps of the SASL mechanisms. Each step looks the user up again, because the user may have been deleted by
-/// then.
+/// Runs the steps of the SASL mechanisms. Each step looks the user up again, because the user may have been deleted
+/// since the previous step.
 pub(super) struct Authenticator<'a> {
     config: &'a ShardConfig,
     security: &'a SecurityConfig,
@@ -402,7 +404,8 @@ impl<'a> Authenticator<'a> {
         ))
     }
 
-    /// Returns the verifiers that the user's password may match, the current one first. Never empty.
+    /// Returns the verifiers to check the user's password against, starting with the current verifier. The list is
+    /// never empty.
     fn candidates(&self, mechanism: scram::Mechanism, user: &str) -> Vec<Candidate> {
         // Compute the decoy for a known user too, so that known and unknown users take the same time.
         let secret = &self.security.cluster_secret;

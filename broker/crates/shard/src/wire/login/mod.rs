@@ -45,20 +45,20 @@ use super::session::table::Sessions;
 use crate::Cx;
 use crate::step::effect::Effect;
 
-/// Per-shard login rate for an address that has failed often. The delay must fit within the login deadline
+/// Per-shard login rate for an address with many failed logins. The delay must fit within the login deadline
 /// (`LOGIN_TICKS_MAX`).
 const SLOWDOWN: Slowdown =
     Slowdown { interval: Nanos::from_millis(100), delay_max: Nanos::from_secs(3) };
 
-/// The state that the logins of a shard share.
+/// The state that is shared by all logins on a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
     /// Number of nonces issued. Each is an HMAC of this counter.
     nonces: u64,
     grant_memory: GrantMemory,
     failures: FailedLogins,
-    /// Attempts whose message is delayed because their address has failed often, ordered by the time at which they
-    /// resume.
+    /// The attempts whose message is delayed because many logins from their address have failed. Ordered by the time at
+    /// which they resume.
     delayed: BTreeSet<(Monotonic, Conn)>,
     /// Sessions by the time at which they must be closed.
     expiring: BTreeSet<(Monotonic, Conn)>,
@@ -72,7 +72,7 @@ pub struct SessionLogin {
     identity: Option<Box<Identity>>,
     /// The time under which the session is listed in [`Logins::expiring`].
     expires_at: Option<Monotonic>,
-    /// The address of the browser on whose behalf the admin port connected.
+    /// If the admin port connected on behalf of a browser, the browser's address.
     on_behalf_of: Option<IpAddr>,
     /// The mechanism of the latest attempt.
     mechanism: &'static str,
@@ -88,7 +88,7 @@ struct Attempt {
     delayed_message: Option<SecretSlice<u8>>,
 }
 
-/// The parts of the client's latest login message that are needed to reply to it.
+/// The parts of the client's latest login message that the reply depends on.
 #[derive(Clone, Copy, Debug)]
 enum AnswerTo {
     Native(Ticket),
@@ -114,7 +114,7 @@ impl SessionLogin {
         }
     }
 
-    /// The principal as the client and the log see it. Empty without a login.
+    /// The principal's name as shown to the client and in the log. Empty if the session has not logged in.
     pub fn principal_name(&self) -> &str {
         self.identity.as_ref().map_or("", |identity| identity.name())
     }
@@ -124,12 +124,12 @@ impl SessionLogin {
         self.mechanism
     }
 
-    /// The address that ACL rules, limits and logs use for a session with this peer.
+    /// The address that identifies this session in ACL rules, limits and logs, given the session's `peer`.
     pub fn address(&self, peer: RemoteAddr) -> IpAddr {
         self.on_behalf_of.unwrap_or_else(|| peer.socket_address().ip())
     }
 
-    /// Time until the session is closed, in the form that both protocols use, where 0 means never.
+    /// Time until the session is closed. As in both protocols, 0 means never.
     pub fn lifetime_ms(&self, now: Monotonic) -> u64 {
         self.expires_at.map_or(0, |at| (at - now).as_millis().max(1))
     }
@@ -183,7 +183,7 @@ impl Logins {
     }
 }
 
-/// Runs logins. A successful login assigns its session a connection slot and its quotas.
+/// Runs logins. After a successful login, the session is assigned a connection slot and quotas.
 pub(crate) struct LoginHandler<'a> {
     pub(super) sessions: &'a mut Sessions,
     pub(super) slots: &'a mut ConnectionSlots,
@@ -295,7 +295,7 @@ impl LoginHandler<'_> {
         }
     }
 
-    /// Gives a session the identity of its client's certificate.
+    /// Logs a session in with the identity from its client's certificate.
     fn log_in_by_certificate(&mut self, cx: &mut Cx<'_>, conn: Conn) -> Result<(), Failure> {
         let session = self.sessions.answerable(conn).ok_or(Failure::NoLogin)?;
         let identity = mechanisms::identify_certificate(cx, &session.transport)?;
@@ -361,7 +361,7 @@ impl LoginHandler<'_> {
     /// Fails the login attempt of an open session.
     fn note_failure(&mut self, cx: &mut Cx<'_>, conn: Conn, failure: &Failure) {
         let Some(session) = self.sessions.answerable(conn) else { return };
-        // Clear the attempt, or `on_closed` could count its failure again.
+        // Clear the attempt. Otherwise `on_closed` could count the failure again.
         session.login.attempt = None;
         let actor = session.actor();
         self.logins.record_failure(cx, actor, failure);
@@ -374,13 +374,13 @@ impl LoginHandler<'_> {
         }
     }
 
-    /// Forgets a closed session. Its entry in `delayed` expires on its own within seconds.
+    /// Forgets a closed session. The session's entry in `delayed` expires on its own within seconds.
     pub(super) fn on_closed(&mut self, cx: &mut Cx<'_>, session: &Session) {
         if session.login.identity.is_none() {
             self.slots.forget_stranger(session);
         }
-        // Count a disconnect during a password check as a failure. A cached correct password is answered quickly, so an
-        // attacker could disconnect after a short silence and avoid the slowdown.
+        // Count a disconnect during a password check as a failure. The reply to a correct, cached password is fast. An
+        // attacker could therefore disconnect whenever the reply is slow, and so avoid the slowdown.
         let stage = session.login.attempt.as_ref().map(|attempt| &attempt.stage);
         if let Some(Stage::VerifyingPassword { user, .. }) = stage {
             let exists = cx.view.access().credentials(user).is_some();

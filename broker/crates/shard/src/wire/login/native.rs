@@ -64,7 +64,7 @@ impl LoginHandler<'_> {
         self.on_login_message(cx, conn, AnswerTo::Native(ticket), &response.data);
     }
 
-    /// Refuses a frame that is not part of the login, but arrives between the hello and the end of the login.
+    /// Refuses a non-login frame that arrives after the hello but before the login has finished.
     pub(in crate::wire) fn refuse_before_login(
         &mut self,
         cx: &mut Cx<'_>,

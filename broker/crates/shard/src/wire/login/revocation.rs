@@ -1,6 +1,6 @@
 //! Closes sessions whose credentials are no longer valid (I21): a password that was changed or deleted, a token or
-//! certificate that has expired, or a certificate that may have lost its name. Closing the connection also cancels its
-//! waiting requests.
+//! certificate that has expired, or a certificate that may no longer map to the same name. Closing the connection also
+//! cancels its waiting requests.
 
 use corelog_api::Grants;
 use corelog_base::io::connection::{Conn, Transport};
@@ -13,15 +13,16 @@ use crate::Cx;
 use crate::wire::change_log::ChangeLog;
 use crate::wire::session::Session;
 
-/// A revoked session with an open administrative change is kept this long, without any permissions, so that it can
-/// receive the reply. Otherwise an administrator who changes their own password would never learn the outcome.
+/// If a revoked session has an open administrative change, the session stays open for this long so that the client can
+/// receive the reply. The session has no permissions during that time. Otherwise an administrator who changes their own
+/// password would never learn the outcome.
 const REPLY_GRACE: Nanos = Nanos::from_millis(750);
 
 /// The expiry time of a user's current password.
 const NEVER: Wall = Wall(i64::MAX);
 
-/// Returns the time at which a session must be closed, which is now if its credential is gone. Returns `None` if it
-/// never has to be closed.
+/// Returns the time at which a session must be closed. If the session's credential is gone, that time is now. Returns
+/// `None` if the session may stay open indefinitely.
 pub(super) fn end_of_session(
     cx: &Cx<'_>,
     transport: &Transport,
@@ -51,7 +52,7 @@ pub(super) fn end_of_session(
 }
 
 impl Logins {
-    /// Replaces the time at which a session is closed.
+    /// Changes the time at which a session will be closed.
     pub(super) fn set_expiry(&mut self, session: &mut Session, at: Option<Monotonic>) {
         if let Some(old) = std::mem::replace(&mut session.login.expires_at, at) {
             self.expiring.remove(&(old, session.conn));
@@ -64,7 +65,7 @@ impl LoginHandler<'_> {
     /// Checks that a session's password, or the name of its certificate, is still valid. Called while reviewing all
     /// sessions after the users have changed.
     pub(in crate::wire) fn review(&mut self, cx: &mut Cx<'_>, changes: &ChangeLog, conn: Conn) {
-        // A session without a subject has no login yet, or is revoked already.
+        // If a session has no subject, it has not logged in yet or has already been revoked.
         let session =
             self.sessions.answerable(conn).filter(|session| session.grants.subject().is_some());
         let Some(session) = session else { return };

@@ -40,7 +40,7 @@ pub(crate) enum Input {
     Handled,
 }
 
-/// Decodes frames. Requests change no state here, while a hello or a login goes to its own handler.
+/// Decodes frames. Decoding a request changes no state. A hello or a login is passed to its own handler.
 pub(crate) struct Decoder<'a> {
     pub(in crate::wire) sessions: &'a mut Sessions,
     pub(in crate::wire) slots: &'a mut ConnectionSlots,
@@ -84,7 +84,7 @@ impl Decoder<'_> {
         Input::Request(Caller::client(conn, ticket, &request), request)
     }
 
-    /// Decodes any frame but a client's batch.
+    /// Decodes any frame other than a client's batch.
     #[inline(never)]
     fn decode_other(
         &mut self,
@@ -219,7 +219,7 @@ impl Decoder<'_> {
     }
 }
 
-/// Decodes a request without a payload.
+/// Decodes a request that has no payload.
 fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedError> {
     // Session frames, batches and inter-broker frames were decoded earlier.
     let family =

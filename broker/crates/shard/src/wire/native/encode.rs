@@ -15,7 +15,7 @@ use crate::Cx;
 use crate::wire::quotas::Quotas;
 use crate::wire::session::table::Sessions;
 
-/// Encodes the result of a request into the send queue of its connection.
+/// Encodes a request's result into the connection's send queue.
 #[inline(always)]
 pub(in crate::wire) fn send_result(
     cx: &mut Cx<'_>,
@@ -131,7 +131,7 @@ pub(in crate::wire) fn refuse_unsupported(
     send_error(cx, sessions, conn, ticket.number, &error);
 }
 
-/// Refuses a frame whose control part violates a rule of its kind.
+/// Refuses a frame whose control part violates a rule for that frame kind.
 pub(in crate::wire) fn refuse_malformed_frame(
     cx: &mut Cx<'_>,
     sessions: &mut Sessions,

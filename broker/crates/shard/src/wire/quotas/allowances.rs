@@ -1,4 +1,4 @@
-//! [`Allowances`]: the usage of each user and client id that has a quota, and how the shards exchange it.
+//! [`Allowances`]: tracks the usage of each user and client id that has a quota, and exchanges that usage with the other shards.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use super::bucket::Bucket;
 use crate::Cx;
 use crate::step::message::{QuotaUse, ShardMessage};
 
-/// An idle client can save up this much time's worth of its byte and request quotas.
+/// An idle client can save up its unused byte and request quotas for at most this long.
 pub(super) const BURST: Nanos = Nanos::from_millis(250);
 
 /// A shard reports usage this long after it occurs, together with all usage since then.
@@ -23,11 +23,11 @@ const REPORT_DELAY: Nanos = Nanos::from_millis(50);
 /// to this age may have been admitted in such a race, and are closed if a report reveals an excess.
 const LOGIN_RACE_WINDOW: Nanos = Nanos::from_millis(250);
 
-/// Once there are this many allowances, a client id's debt is dropped with its last connection, because clients can
-/// invent ids at will.
+/// Once there are this many allowances, a client id's debt is dropped when its last connection closes, because clients
+/// can invent ids at will.
 const ALLOWANCES_CROWDED: usize = 4_096;
 
-/// The quotas that are rates. Each is an index into the arrays of an allowance and of [`QuotaUse`].
+/// The rate quotas. Each variant is an index into the arrays in an allowance and in [`QuotaUse`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Rate {
     BytesIn,
@@ -63,8 +63,8 @@ impl Rate {
     fn bucket(self, limit: u64) -> Bucket {
         const MINUTE: Nanos = Nanos::from_secs(60);
         match self {
-            // Allow a whole minute's worth as a burst, because a starting producer is charged for all of its partitions
-            // at once.
+            // Allow a whole minute's worth as a burst, because a producer that has just started is charged for all of
+            // its partitions at once.
             Self::ProducerIds => Bucket::new(limit, MINUTE, MINUTE),
             // Each percent earns 1 ns of work per 100 ns.
             Self::Work => Bucket::new(limit, Nanos(100), BURST),
@@ -77,7 +77,7 @@ impl Rate {
 /// allowance.
 #[derive(Debug)]
 pub(super) struct Allowance {
-    /// The entity, and this shard's usage since its last report.
+    /// The entity, together with its usage on this shard since the last report.
     unreported: QuotaUse,
     /// Whether the allowance is in [`Allowances::changed`].
     is_changed: bool,
@@ -85,7 +85,7 @@ pub(super) struct Allowance {
     security_version: u64,
     buckets: [Option<Bucket>; Rate::ALL.len()],
     connections_max: Option<u64>,
-    /// References from the meters of this shard.
+    /// Number of references that this shard's meters hold.
     references: usize,
     /// Number of connections on all shards. Counted only if there is a connection limit.
     connections: i64,
@@ -148,7 +148,7 @@ impl Allowance {
         self.buckets[rate as usize].as_ref().map_or(Monotonic(0), Bucket::paid_at)
     }
 
-    /// Number of connections above the limit, if `added` more were open.
+    /// Returns how many connections would exceed the limit if `added` more were opened.
     pub fn excess_connections(&self, added: i64) -> usize {
         let connections = u64::try_from(self.connections + added).unwrap_or(0);
         self.connections_max.map_or(0, |max| connections.saturating_sub(max) as usize)
@@ -181,7 +181,7 @@ impl Allowance {
     }
 }
 
-/// The allowances of a shard. The id of an allowance stays valid while a meter refers to it.
+/// The allowances of a shard. An allowance's id stays valid as long as a meter refers to the allowance.
 #[derive(Debug, Default)]
 pub(super) struct Allowances {
     allowances: Jobs<Allowance>,
@@ -190,7 +190,7 @@ pub(super) struct Allowances {
     changed: Vec<JobId>,
     /// When the changed allowances are reported.
     report_at: Option<Monotonic>,
-    /// Unused allowances are dropped when there are this many in total.
+    /// Unused allowances are dropped when the total number of allowances reaches this value.
     sweep_at_count: usize,
 }
 

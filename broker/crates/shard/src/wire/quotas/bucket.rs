@@ -7,8 +7,8 @@ use corelog_base::io::time::{Monotonic, Nanos};
 const FRACTION_BITS: u32 = 24;
 
 /// Each charge advances `full_at` by the time needed to earn the charged units at the configured rate. The bucket is in
-/// debt while `full_at` is more than one burst in the future. A charge is never split, so the one that causes a debt
-/// may have any size.
+/// debt while `full_at` is more than one burst in the future. A charge is never split, so the charge that puts the
+/// bucket into debt can be arbitrarily large.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bucket {
     /// Units per period.

@@ -16,14 +16,15 @@ use super::payers::Balance;
 use crate::Cx;
 use crate::step::work::cost;
 
-/// An atomic write without batches pays for storing its outcome, as if it created a producer entry for this partition.
+/// An atomic write without batches must still pay for storing its outcome. It is charged as if it had created a
+/// producer entry for this partition.
 const OUTCOME_ONLY: PartitionId = PartitionId(u32::MAX);
 
 /// The usage that a request will cause.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Demand {
-    /// Units by [`Rate`]. The request waits for each rate that has an entry. The entries for bytes out and work are 0,
-    /// because that usage is charged later.
+    /// Units by [`Rate`]. If a rate has an entry, the request waits while that rate is in debt. The entries for bytes
+    /// out and work are 0, because that usage is charged later.
     pub(super) units: [Option<u64>; Rate::ALL.len()],
     /// The producer entries that the request pays for, and that its connection will remember.
     pub(super) new_pairs: Vec<ProducerPair>,
@@ -47,7 +48,8 @@ impl Demand {
         }
     }
 
-    /// The demand of a native request, or of a batch in either protocol. A read is capped at what the balance allows.
+    /// Returns the demand of a native request, or of a batch in either protocol. A read is capped at what the balance
+    /// allows.
     #[inline]
     pub(super) fn limit_and_measure(
         cx: &Cx<'_>,
@@ -71,7 +73,8 @@ impl Demand {
             return demand;
         }
 
-        // No arm has a wildcard, so that each new kind of request must say whether it brings producers into a lane.
+        // The match has no wildcard arm, so that whoever adds a request kind must decide whether it brings producers
+        // into a lane.
         match request {
             Request::Produce(produce) => demand.with_pair_of_batch(cx, paid_pairs, produce),
             Request::Transaction(request) => match &**request {
@@ -91,7 +94,8 @@ impl Demand {
         }
     }
 
-    /// Adds a producer id if the batch may introduce a new one, which depends on what its connection has sent before.
+    /// Adds a producer id to the demand if the batch may introduce a new one. That depends on what the batch's
+    /// connection has sent before.
     #[inline]
     fn with_pair_of_batch(
         mut self,
@@ -120,7 +124,7 @@ impl Demand {
     }
 
     /// Adds the producer entries that the connection has not paid for. Sequence numbers are irrelevant here, because a
-    /// lane ignores them in an atomic write.
+    /// lane ignores sequence numbers in an atomic write.
     fn with_pairs_of_write(mut self, paid_pairs: &PaidPairs, write: &Write) -> Self {
         let is_atomic = matches!(write.admission, Admission::Atomic(_));
         let outcome = (is_atomic && write.batches.is_empty()).then_some(OUTCOME_ONLY);
@@ -152,8 +156,8 @@ impl Demand {
         })
     }
 
-    /// Among the needed rates, the one whose debt is paid off last, along with that time. Returns `None` if the request
-    /// may run now.
+    /// Returns the needed rate whose debt is paid off last, together with the time at which that happens. Returns
+    /// `None` if the request may run now.
     #[inline]
     pub(super) fn debt(&self, balance: &Balance<'_>, now: Monotonic) -> Option<(Rate, Monotonic)> {
         let needed = Rate::ALL.into_iter().filter(|rate| self.units[*rate as usize].is_some());

@@ -1,9 +1,9 @@
 //! Quotas: broker-wide limits on the load from each user and client id.
 //!
-//! Every shard keeps an allowance for each user and client id, with the full rate. A shard charges its own usage
-//! immediately and reports it to the other shards, which charge it too, so the limit holds however the load is spread.
-//! A request runs unless the allowance is in debt, and is charged afterwards. A session that has a quota keeps its
-//! state in a meter.
+//! Every shard keeps an allowance for each user and client id, and each allowance has the full broker-wide rate. A
+//! shard charges its own usage immediately and reports that usage to the other shards, which charge it too. The limit
+//! therefore holds no matter how the load is spread. A request runs unless the allowance is in debt, and is charged
+//! afterwards. A session that has a quota keeps its state in a meter.
 //!
 //! | Request | Behavior while in debt |
 //! | --- | --- |
@@ -13,8 +13,8 @@
 //! | any other Kafka request | pauses its connection for at most 1 s. Then it runs and is charged, as in Kafka |
 //! | a batch with level `none` | pauses its connection for as long as necessary, because the client would not resend it |
 //!
-//! `bucket` has the arithmetic, `allowances` the reports, `payers` the quotas that apply to a session, `demand` the
-//! quotas that each request needs, and `readers` the disk and bucket reads.
+//! `bucket` does the arithmetic, and `allowances` handles the reports. `payers` finds the quotas that apply to a
+//! session, `demand` determines the quotas that each request needs, and `readers` charges disk and bucket reads.
 
 mod allowances;
 mod bucket;
@@ -45,19 +45,19 @@ use super::session::{Phase, Role, Session, Wait};
 use crate::Cx;
 use crate::step::message::QuotaUse;
 
-/// A native connection is paused for at most this long, and is then read for the same time. This lets the heartbeats
-/// queued behind its other requests get through, so the client does not suspect the broker, which it would after
+/// A native connection is paused for at most this long, and is then read for the same length of time. Heartbeats that
+/// are queued behind other requests can then get through. Without them, the client would suspect the broker after
 /// 500 ms.
 const NATIVE_PAUSE_MAX: Nanos = Nanos::from_millis(250);
 
-/// A Kafka request other than Produce is paused for at most this long, so that its client does not time out, the
-/// heartbeats queued behind it get through, and the broker notices when the client has disconnected.
+/// A Kafka request other than Produce is paused for at most this long. The limit keeps the client from timing out, lets
+/// queued heartbeats get through, and lets the broker notice when the client has disconnected.
 const KAFKA_PAUSE_MAX: Nanos = Nanos::from_secs(1);
 
 /// A pause lasts this much longer than the debt, so that the resumed connections can run more than one small request.
 const PAUSE_SLACK: Nanos = Nanos::from_millis(5);
 
-/// Upper bound on the wait that a client is told to observe, so that the client soon notices a raised quota.
+/// A client is never told to wait longer than this, so that it soon notices a raised quota.
 const ADVISED_WAIT_MS_MAX: u64 = 10_000;
 
 /// The client id of a broker's admin port. In a cluster without a key, this client id is exempt from quotas, so that a
@@ -76,7 +76,7 @@ pub(crate) struct Quotas {
     warning: OncePerMinute,
 }
 
-/// A paused connection. Among those whose pauses end at the same time, the least recently served goes first.
+/// A paused connection. If several pauses end at the same time, the least recently served connection resumes first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct Pause {
     until: Monotonic,
@@ -129,8 +129,8 @@ impl Meter {
 
     /// Returns the time until which a request may wait in its buffer.
     ///
-    /// A native connection alternates between up to 250 ms in which it may be paused, and 250 ms in which its requests
-    /// are refused if the client is in debt.
+    /// A native connection alternates between two periods. For up to 250 ms, it may be paused. For the next 250 ms, its
+    /// requests are refused if the client is in debt.
     fn pause_deadline(&mut self, now: Monotonic, request: &Request) -> Monotonic {
         if let Request::Produce(produce) = request {
             let timeout = Nanos::from_millis(produce.header.timeout_ms.into());
@@ -187,7 +187,7 @@ impl Quotas {
         self.plan_wake();
     }
 
-    /// Returns false if the first login of a session would give its principal too many connections.
+    /// Returns false if a session's first login would put its principal over the connection limit.
     pub fn admit_login(
         &mut self,
         cx: &mut Cx<'_>,
@@ -200,7 +200,7 @@ impl Quotas {
         }
 
         let id = self.allowances.open(cx, &principal.clone().into());
-        // A replacement connection may exceed the limit by one, since the connection that it replaces still counts.
+        // A replacement connection may exceed the limit by one, because the old connection is still counted.
         let added = i64::from(session.greeting.replaces == 0);
         let allowance = self.allowances.get_mut(id);
         if allowance.excess_connections(added) > 0 {
@@ -268,7 +268,7 @@ impl Quotas {
         KafkaAdmission::Run(demand)
     }
 
-    /// Applies the last admission decision to a Kafka request that has now started.
+    /// Called when a Kafka request has started. Applies the last admission decision to that request.
     pub(super) fn begin_kafka(
         &mut self,
         cx: &mut Cx<'_>,
@@ -320,7 +320,7 @@ impl Quotas {
         advised_wait_ms(now, paid_at).cast_signed()
     }
 
-    /// Counts the records of a reply as bytes out, and as work.
+    /// Charges a reply's records against the bytes-out quota and the work quota.
     pub(super) fn charge_reply(
         &mut self,
         cx: &Cx<'_>,
@@ -354,8 +354,9 @@ pub(crate) struct Metering<'a> {
 }
 
 impl Metering<'_> {
-    /// Decides whether to admit a request from a metered session, before `dispatch`. The caller passes the demand to
-    /// [`Self::charge`] unless the request has to wait for something else, so that a request is charged only once.
+    /// Decides whether to admit a request from a metered session, before `dispatch`. The caller then passes the demand
+    /// to [`Self::charge`]. If the request has to wait for something else, the caller skips that call, so that the
+    /// request is charged only once.
     ///
     /// # Errors
     /// The request is refused, or its connection must pause.
@@ -395,7 +396,8 @@ impl Metering<'_> {
         }
     }
 
-    /// Charges a connection for the work that the shard has done since the shard's work total was `work_before`.
+    /// Charges a connection for the shard's recent work. `work_before` is the shard's work total before that work
+    /// began.
     #[inline]
     pub fn charge_work(&mut self, cx: &Cx<'_>, conn: Conn, work_before: u64) {
         if let Some(meter) = self.sessions.get(conn).and_then(|session| session.meter.as_ref()) {

@@ -4,9 +4,10 @@ use std::collections::{BTreeSet, VecDeque};
 
 use corelog_protocol::ids::{PartitionId, ProducerId};
 
-/// Maximum number of pairs that a connection remembers, which bounds its memory. Once a producer has paid for this many
-/// partitions, it pays for additional partitions only when it sends a plain batch with sequence 0. Otherwise a
-/// well-behaved producer would be charged for every batch to a partition that is not remembered.
+/// Maximum number of pairs that a connection remembers. The limit bounds the connection's memory. Once a producer has
+/// paid for this many partitions, it pays for additional partitions only when it sends a plain batch with
+/// sequence 0. Otherwise a well-behaved producer would be charged for every batch to a partition that the connection
+/// does not remember.
 const PAIRS_MAX: usize = 1024;
 /// Maximum number of producers that a connection remembers. A Kafka client has one producer id at a time, and a native
 /// client has one for each transaction in flight.

@@ -1,7 +1,7 @@
 //! [`Payers`]: the allowances that pay for one session.
 //!
-//! As in Kafka, each rate follows its own most specific quota, so a session may share its bytes-in quota with its
-//! client id, and its bytes-out quota with all clients of its user.
+//! As in Kafka, the most specific quota is chosen separately for each rate. A session may therefore share its bytes-in
+//! quota with the sessions that have the same client id, and its bytes-out quota with all clients of the same user.
 
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::Monotonic;

@@ -1,9 +1,9 @@
 //! Charges disk and bucket reads to the client that causes them, and cancels the reads when that client disconnects.
 //!
 //! A request may read far more than it returns: a lookup by time returns no record, and a fetch may finish before its
-//! load does. The `bytes-out` quota therefore also limits the bytes that are read. The bytes read have their own token
-//! bucket, because otherwise a consumer would pay twice for each cold record. A client in debt cannot start reads, but
-//! still gets what is in memory.
+//! load completes. The `bytes-out` quota therefore also limits the bytes that are read. A separate token bucket counts
+//! these bytes, because otherwise a consumer would pay twice for each cold record. A client in debt cannot start reads,
+//! but still gets what is in memory.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,20 +31,21 @@ pub(crate) struct ReaderId {
 
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    /// A token for each connection, from its first read until it disconnects. The logs cancel a connection's reads when
-    /// its token is dropped.
+    /// A token for each connection. The token exists from the connection's first read until the client disconnects. The
+    /// logs cancel a connection's reads when its token is dropped.
     present: BTreeMap<ReaderId, Rc<()>>,
-    /// Connections that are about to close, and may read no more.
+    /// Connections that are about to close, and are not allowed to start more reads.
     leaving: BTreeSet<ReaderId>,
-    /// The quota entity of each connection on another shard, from its latest forwarded request.
+    /// The quota entity for each connection that is on another shard, taken from the connection's latest forwarded
+    /// request.
     remote_payers: BTreeMap<ReaderId, QuotaEntity>,
-    /// The bytes that the logs have read since the last step, for each allowance with running reads.
+    /// For each allowance with running reads, the bytes that the logs have read since the last step.
     uncharged_bytes: BTreeMap<JobId, Rc<Cell<u64>>>,
 }
 
 impl Readers {
-    /// Returns the token whose drop cancels the connection's reads. A closing connection gets a token that is not
-    /// stored, so its reads are canceled immediately.
+    /// Returns the connection's token. Dropping the token cancels the connection's reads. A closing connection gets a
+    /// token that is not stored, so its reads are canceled immediately.
     fn presence(&mut self, reader: ReaderId) -> Rc<()> {
         if self.leaving.contains(&reader) {
             return Rc::default();
@@ -63,8 +64,8 @@ impl ReaderId {
 }
 
 impl Metering<'_> {
-    /// Returns the requester under which a caller may read the disk or the bucket now. If no quota limits the caller,
-    /// the read is charged to `sponsor`.
+    /// Checks that a caller may read from the disk or the bucket now, and returns the requester to use for the read. If
+    /// no quota limits the caller, the read is charged to `sponsor`.
     ///
     /// # Errors
     /// The client has read more than its quota. The error is the time at which that debt is paid.
@@ -133,13 +134,14 @@ impl Metering<'_> {
         })
     }
 
-    /// Returns a requester that pays nothing, and only reports when the client of this open request has disconnected.
+    /// Returns a requester that is never charged. Its only purpose is to signal when the client of this open request
+    /// has disconnected.
     pub fn watch_reader(&mut self, cx: &Cx<'_>, caller: Caller) -> Requester {
         let presence = ReaderId::of(cx, caller).map(|reader| self.quotas.readers.presence(reader));
         presence.map(|presence| Requester::new(&presence, None)).unwrap_or_default()
     }
 
-    /// Moves the bytes that the logs have read into the allowances.
+    /// Charges the allowances for the bytes that the logs have read.
     #[inline]
     pub fn charge_reads(&mut self, cx: &Cx<'_>) {
         if self.quotas.readers.uncharged_bytes.is_empty() {

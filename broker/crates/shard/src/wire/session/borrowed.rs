@@ -8,7 +8,7 @@ use super::{Role, Session};
 use crate::Cx;
 use crate::step::loan::Loan;
 
-/// Estimated memory for an open request without a loan of its own, such as a batch that waits for its commit.
+/// Estimated memory for an open request that has no loan of its own, such as a batch that is waiting for its commit.
 const OPEN_REQUEST_BYTES: usize = 128;
 
 #[derive(Debug)]
@@ -19,7 +19,7 @@ pub struct Borrowed {
     replies: Loan,
     sessions: Loan,
     claim: Claim,
-    /// The part of a grant that has no buffer yet. It counts against the budget anyway.
+    /// The part of a grant for which no buffer has been allocated yet. It counts against the budget anyway.
     unfilled_bytes: usize,
 }
 
@@ -75,7 +75,8 @@ impl Borrowed {
         cx.room_for(&self.buffer) + self.unfilled_bytes
     }
 
-    /// Bytes of waiting requests, watches and sessions. The shard can free this memory without the help of the client.
+    /// Bytes held by waiting requests, watches and sessions. The shard can free this memory without the help of the
+    /// client.
     pub fn recallable_bytes(&self) -> usize {
         self.buffer.connection_bytes() - self.buffer.bytes() - self.replies.bytes()
     }
@@ -87,7 +88,7 @@ impl Borrowed {
 }
 
 impl Session {
-    /// Moves the connection's loans to the account of its new subject.
+    /// Called when the connection has a new subject. Moves the connection's loans to that subject's account.
     pub fn follow_subject(&mut self) {
         let account = self.grants.subject().map_or(Account::Unknown, Subject::account);
         let Borrowed { buffer, requests, replies, sessions, .. } = &mut self.borrowed;
@@ -131,7 +132,7 @@ impl Session {
         self.borrowed.replies.set(reply_bytes);
     }
 
-    /// Memory of the replies that the client has not read. Each send occupies a slot, however small it is.
+    /// Memory held by the replies that the client has not read. Even the smallest send occupies a slot.
     #[inline]
     pub fn unread_bytes(&self) -> usize {
         self.outgoing.pending_bytes().max(self.outgoing.send_count() * SLOT_BYTES_MIN)

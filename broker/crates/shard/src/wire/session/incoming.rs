@@ -1,7 +1,7 @@
 //! Receive buffer of a connection, for bytes that are not consumed yet.
 //!
-//! Most frames are complete in the shared receive buffer and never come here. A session has a buffer of its own only
-//! while a frame is incomplete, or while frames wait for their turn:
+//! Most frames arrive complete in the shared receive buffer, and never use this buffer. A session has a buffer of its
+//! own only while a frame is incomplete, or while frames wait for their turn:
 //!
 //! ```text
 //! own buffer:  ···consumed···[start── not consumed ──end]···space for the rest of the frame···
@@ -22,7 +22,7 @@ pub struct Incoming {
     own: Option<Slot>,
     start: usize,
     end: usize,
-    /// Bytes of a refused frame that are still to come and will be dropped.
+    /// The number of bytes of a refused frame that have yet to arrive. They will be dropped.
     pub skip: u64,
     /// Largest complete frame so far, in bytes.
     frame_bytes_seen_max: usize,
@@ -84,8 +84,7 @@ impl Incoming {
         }
     }
 
-    /// Moves the unconsumed bytes into the smallest buffer that holds them. There must be no pending read into the old
-    /// buffer.
+    /// Moves the unconsumed bytes into the smallest buffer that holds them. No read into the old buffer may be pending.
     pub fn shrink(&mut self, memory: &mut dyn Memory) {
         let Some(held) = self.held() else { return };
         if memory.capacity(held.slot) > slot_bytes(self.held_bytes()) {
@@ -104,7 +103,8 @@ impl Incoming {
         self.end = 0;
     }
 
-    /// Buffer size that a frame of `frame_bytes` may claim when `have` of its bytes have arrived.
+    /// The buffer size that a frame may claim. `frame_bytes` is the frame's size, and `have` is the number of bytes
+    /// that have arrived.
     fn grant(&self, have: usize, frame_bytes: usize) -> usize {
         // Includes the next frame's header, so that the rest of that frame can be read directly into its buffer.
         let whole = frame_bytes + FRAME_HEADER_BYTES;
@@ -112,12 +112,12 @@ impl Incoming {
         whole.min(earned.max(SLOT_BYTES_MIN))
     }
 
-    /// Returns the memory into which the driver should read the rest of a frame of `frame_bytes`, whose first bytes are
-    /// in the session's own buffer.
+    /// Returns the memory into which the driver should read the rest of a frame. The frame is `frame_bytes` long, and
+    /// its first bytes are already in the session's own buffer.
     ///
     /// A large frame is read exactly to its end, so that it does not have to be moved. Reading a stream of small frames
-    /// that way would cost one system call each, so if memory is `roomy`, the buffer for small frames is sized from the
-    /// last read and filled completely.
+    /// that way would cost one system call per frame. If memory is `roomy`, the buffer for small frames is therefore
+    /// sized according to the last read, and is filled completely.
     pub fn target(&mut self, memory: &mut dyn Memory, frame_bytes: usize, roomy: bool) -> Piece {
         let granted = self.grant(self.held_bytes(), frame_bytes);
         let is_small = frame_bytes < STREAM_BYTES / 2;
@@ -131,7 +131,7 @@ impl Incoming {
         Piece::new(slot, self.end, stop - self.end)
     }
 
-    /// Ensures that the buffer can hold `wanted` bytes from `start` on, and at least one more than it holds now.
+    /// Ensures that the buffer can hold `wanted` bytes from `start` on, and at least one byte more than it holds now.
     fn make_room(&mut self, memory: &mut dyn Memory, wanted: usize) {
         let wanted = wanted.max(self.held_bytes() + 1);
         let Some(old) = self.own else {

@@ -1,5 +1,5 @@
 //! A session: the state of one connection, with its receive buffer ([`incoming`]), its send queue ([`outgoing`]), and
-//! the counts behind its limits and timeouts. [`table`] holds all sessions of a shard.
+//! the counters that enforce its limits and timeouts. [`table`] holds all sessions of a shard.
 //!
 //! Invariant: a session knows frames and buffers. It knows nothing of topics, lanes or other sessions.
 
@@ -30,7 +30,7 @@ use crate::{Cx, LaneIndex};
 pub enum Phase {
     /// Only a hello is accepted.
     BeforeHello,
-    /// The first login is not complete, and only its messages are accepted. This phase occurs only on a broker with a
+    /// The first login is not complete, and only login messages are accepted. This phase occurs only on a broker with a
     /// cluster key.
     Authenticating,
     Open,
@@ -46,7 +46,7 @@ impl Phase {
     }
 }
 
-/// The values of a client's hello that are needed again after its login.
+/// The values from a client's hello that are needed again after the login.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Greeting {
     /// The protocol version of the connection.
@@ -66,7 +66,7 @@ pub enum Role {
     Dialed { broker: BrokerId, shard: ShardId },
 }
 
-/// Where the driver reads the connection's bytes into, as last requested.
+/// The buffer that the driver reads the connection's bytes into, according to the shard's last request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reading {
     /// The driver reads into the shared receive buffer until it is paused.
@@ -77,7 +77,7 @@ pub enum Reading {
     Paused,
 }
 
-/// Why a session does not handle its next frame yet.
+/// Why a session cannot handle its next frame yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
     /// Not waiting. The session handles frames as they arrive.
@@ -94,7 +94,7 @@ pub enum Wait {
     Results,
     /// The client exceeds a quota.
     Quota,
-    /// The next request does not fit into the share of the client's account.
+    /// The next request does not fit into the memory share of the client's account.
     Memory,
 }
 
@@ -102,7 +102,7 @@ pub enum Wait {
 pub struct Session {
     pub conn: Conn,
     pub peer: RemoteAddr,
-    /// The identity that the TLS handshake of an accepted connection has proved. `Plain` for a connection that this
+    /// For an accepted connection, the identity that the TLS handshake proved. `Plain` for a connection that this
     /// broker dialed.
     pub transport: Transport,
     pub listener: ListenerName,
@@ -114,7 +114,7 @@ pub struct Session {
     /// The session's quota state. Present only while a quota limits the client.
     pub meter: Option<Box<Meter>>,
     /// Set if the quotas have not been looked up for the current client id. The lookup normally happens at the hello,
-    /// but a Kafka client sends none.
+    /// but a Kafka client sends no hello.
     pub is_meter_outdated: bool,
     /// The Kafka-specific state. Present only if the client speaks Kafka's protocol.
     pub kafka: Option<Box<KafkaSession>>,
@@ -137,7 +137,7 @@ pub struct Session {
     /// Whether the timers count ticks for this session. Only its [`table`] changes this.
     is_watched: bool,
     pub usage: Usage,
-    /// Whether the session is in the list of those with frames to send at the end of the step.
+    /// Whether the session is listed as having frames to send at the end of the step.
     pub is_dirty: bool,
 }
 
@@ -172,10 +172,10 @@ impl OpenRequests {
     }
 }
 
-/// Counts of refused frames. Too many cause the connection to be closed.
+/// Counts of refused frames. If there are too many, the connection is closed.
 #[derive(Debug, Default)]
 pub struct BadFrames {
-    /// Frames of unknown kinds or versions, and frames that violated a rule of their kind.
+    /// Frames of unknown kinds or versions, and frames that violated a rule for their frame kind.
     pub unsupported: u32,
     pub malformed: u32,
 }
@@ -253,7 +253,7 @@ impl Session {
         self.kafka.as_ref().is_some_and(|kafka| kafka.is_within_request())
     }
 
-    /// Whether a part of a frame or of a Kafka request has arrived, and is not consumed.
+    /// Whether part of a frame or Kafka request has arrived and has not been consumed yet.
     pub fn is_within_frame(&self) -> bool {
         self.incoming.held_bytes() > 0 || self.incoming.skip > 0 || self.is_within_kafka_request()
     }

@@ -1,5 +1,5 @@
 //! A connection's send queue. Frames written during a step share one buffer and go out in one send. Payloads (stored
-//! entries) are interleaved with them without copying.
+//! entries) are interleaved with the frames and are not copied.
 
 use std::collections::VecDeque;
 
@@ -81,7 +81,7 @@ impl Outgoing {
         (self.mark, self.filled, self.capacity, self.is_shared) = (0, 0, 0, false);
     }
 
-    /// Submits everything that is queued for sending. Returns the number of bytes, or 0 if the queue is empty.
+    /// Submits all queued data for sending. Returns the number of bytes, or 0 if the queue is empty.
     pub fn flush(
         &mut self,
         memory: &mut dyn Memory,
@@ -119,7 +119,7 @@ impl Outgoing {
         self.unsent_bytes + self.pieces_bytes + (self.filled - self.mark)
     }
 
-    /// Number of incomplete sends. Each holds at least one slot, however small it is.
+    /// Number of incomplete sends. Even the smallest send holds at least one slot.
     pub fn send_count(&self) -> usize {
         self.sends.len()
     }
@@ -128,7 +128,7 @@ impl Outgoing {
         !self.sends.is_empty()
     }
 
-    /// Drops the queue and releases its buffers, when the connection is closed.
+    /// Called when the connection is closed. Drops the queue and releases its buffers.
     pub fn release(&mut self, memory: &mut dyn Memory) {
         self.close_slot(memory);
         for piece in self.pieces.drain(..) {

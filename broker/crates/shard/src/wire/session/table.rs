@@ -1,6 +1,6 @@
-//! All sessions of a shard, by the driver's connection index, with the number of clients for each IP address.
+//! All of a shard's sessions, indexed by the driver's connection index. Also counts the clients from each IP address.
 //!
-//! [`Sessions`] issues the reads, sends and closes on their sockets. It never makes decisions about requests.
+//! [`Sessions`] issues the reads, sends and closes on the sessions' sockets. It never makes decisions about requests.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub(crate) struct Sessions {
     ready: Turns<Conn>,
     /// Connections with frames to send at the end of the step.
     dirty: Vec<Conn>,
-    /// Connections with a tick count to advance.
+    /// Connections whose timeout counters must advance on each tick.
     watched: Vec<Conn>,
     /// Connections that began to close in this step while they had open requests. They may stay open until their last
     /// sends complete.
@@ -61,8 +61,8 @@ impl Sessions {
         self.slots[at] = Some(Box::new(session));
     }
 
-    /// Counts a session against the connection limits from now on. With a cluster key, this starts at login, so that
-    /// unauthenticated clients cannot take users' connection slots.
+    /// Counts a session against the connection limits from now on. With a cluster key, a session is counted only after
+    /// its login, so that unauthenticated clients cannot take users' connection slots.
     pub(in crate::wire) fn count_as_client(&mut self, conn: Conn) {
         let Some(session) = self.get_mut(conn).filter(|session| !session.is_counted) else {
             return;
@@ -102,7 +102,7 @@ impl Sessions {
         }
     }
 
-    /// The session of this connection. `None` if it is closed, even if a new connection has the same index.
+    /// The session of this connection. `None` if the connection is closed, even if a new connection has the same index.
     #[inline]
     pub(in crate::wire) fn get(&self, conn: Conn) -> Option<&Session> {
         find(&self.slots, conn)
@@ -180,7 +180,7 @@ impl Sessions {
         }
     }
 
-    /// Sends a message without a payload.
+    /// Sends a message that has no payload.
     pub(in crate::wire) fn send_message(
         &mut self,
         cx: &mut Cx<'_>,
@@ -200,7 +200,7 @@ impl Sessions {
         message: AnyMessage<'_>,
         pieces: Vec<Piece>,
     ) {
-        // The encoder is taken out, since the send queue borrows all sessions.
+        // Take the encoder out temporarily, because the send queue borrows all sessions.
         let mut encoder = std::mem::take(&mut self.encoder);
         match self.outgoing(cx, conn) {
             Some(outgoing) => {
@@ -263,7 +263,7 @@ impl Sessions {
         self.ready.end(cx, turn);
     }
 
-    /// Counts ticks for this connection until none of its timeouts is running.
+    /// Counts ticks for this connection for as long as any of its timeouts is running.
     pub(in crate::wire) fn watch(&mut self, conn: Conn) {
         if let Some(session) = self.get_mut(conn)
             && !session.is_watched
@@ -318,13 +318,13 @@ impl Sessions {
         self.ready.push_back(conn);
     }
 
-    /// Whether a timeout of some connection is running.
+    /// Whether any connection has a running timeout.
     #[inline]
     pub(in crate::wire) fn wants_ticks(&self) -> bool {
         !self.watched.is_empty()
     }
 
-    /// Calls `tick` for each watched connection, and stops watching those for which it returns false.
+    /// Calls `tick` for each watched connection. If `tick` returns false, stops watching that connection.
     pub(in crate::wire) fn tick_watched(&mut self, mut tick: impl FnMut(&mut Self, Conn) -> bool) {
         let mut watched = std::mem::take(&mut self.watched);
         watched.retain(|&conn| {
