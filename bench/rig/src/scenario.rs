@@ -222,7 +222,7 @@ pub enum FaultKind {
     FreezeFollower,
     /// Sends SIGKILL to the first partition's leader, then restarts it.
     Kill,
-    /// A new broker joins, and the cluster is balanced.
+    /// Adds a new broker, and then rebalances the cluster.
     Join,
 }
 

@@ -47,8 +47,8 @@ impl Completion {
         std::future::poll_fn(|context| self.answer.poll(context)).await
     }
 
-    /// Blocks until the request is durable on a quorum or has failed. This takes at most about 30 s. A job's final
-    /// acknowledgment waits out an outage of any length, unless its worker is closed or dropped.
+    /// Blocks until the request is durable on a quorum or has failed. This takes at most about 30 s. The exception is
+    /// a job's final acknowledgment, which waits out an outage of any length unless its worker is closed or dropped.
     ///
     /// # Errors
     /// [`Error::NotAssigned`] or a refusal with `UnknownMember` if the partitions now belong to another member. Also

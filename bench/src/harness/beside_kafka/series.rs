@@ -11,7 +11,7 @@ use super::{BASELINE, Report, Round};
 pub(super) struct Series<'a> {
     /// Two or more reports, in order of increasing rate.
     reports: &'a [Report],
-    /// Records per second of each report.
+    /// Each report's rate, in records per second.
     rates: Vec<f64>,
 }
 

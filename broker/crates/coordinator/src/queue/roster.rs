@@ -35,7 +35,8 @@ const SILENCE_MAX: Nanos = Nanos::from_secs(30);
 /// retry. Idle workers wait in anonymous watches, so the queue cannot tell whether they are healthier than the worker
 /// that failed.
 const IDLE_HEAD_START: Nanos = Nanos::from_millis(100);
-/// How long a retry waits for a better worker. This is short because a recovered worker needs a record to prove itself.
+/// How long a retry waits for a better worker. The wait is short, because a worker that has recovered can show that
+/// only by being given a job.
 const RETRY_HEAD_START: Nanos = Nanos::from_secs(2);
 /// How long a last delivery waits for a better worker that is busy.
 const LAST_HEAD_START: Nanos = Nanos::from_secs(600);

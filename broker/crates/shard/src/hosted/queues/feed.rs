@@ -137,7 +137,7 @@ impl CostlyBatch {
     }
 
     /// Creates the helper thread's task for this batch. The task itself checks for a record larger than
-    /// `record_bytes_max`, because the queue would read all of that record's headers before rejecting it.
+    /// `record_bytes_max`, because otherwise the queue would read all of that record's headers before rejecting it.
     pub fn into_task(self, queue: String, record_bytes_max: usize) -> (Task, Pending<BatchPart>) {
         let Self { from, entry, body, position } = self;
         let first_delta = from.0.saturating_sub(entry.base_offset.0) as u32;
