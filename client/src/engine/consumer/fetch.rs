@@ -482,6 +482,7 @@ impl Consumers {
             "offset out of range: resetting the position"
         );
         at.next_offset = target;
+        at.offset_confirmed = true;
         cx.counters.positions_moved += 1;
         // Back off, so that a broker that always gives this reply is not queried in a busy loop.
         let until = cx.now.after(RETRY_NANOS);

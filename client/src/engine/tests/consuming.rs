@@ -476,3 +476,130 @@ fn partitions_refused_together_are_retried_in_one_fetch() {
     assert_eq!(again.len(), 1);
     assert_eq!(again[0].fetch().partitions.len(), partitions);
 }
+
+#[track_caller]
+fn only(mut requests: Vec<ClientRequest>) -> ClientRequest {
+    assert_eq!(requests.len(), 1, "{requests:?}");
+    requests.remove(0)
+}
+
+#[test]
+fn offset_lookup_answered_after_a_seek_to_an_offset_is_ignored() {
+    let mut scene = Scene::with_topic(config(), &[0]);
+    let (consumer, assignment, lookups) = reading(&mut scene, Position::Beginning);
+    scene.seek(assignment, Position::Offset(Offset(8)));
+    let fetch = only(scene.requests());
+
+    scene.answer(&lookups[0], &offsets(100, 3, 9));
+    assert!(scene.requests().is_empty());
+    assert_eq!(scene.engine.position(assignment), Some(Offset(8)));
+
+    scene.answer_fetch(&fetch, 9, &[(100, entry(100, 8, &["i"]))]);
+    assert_eq!(values(take(&mut scene, consumer)), [(8, "i".into())]);
+}
+
+#[test]
+fn seek_during_an_offset_reset_replaces_the_reset() {
+    let mut scene = Scene::with_topic(config(), &[0]);
+    let consumer =
+        scene.engine.consumer(ConsumerConfig::default().out_of_range(OutOfRange::Earliest));
+    let assignment = scene.assign(consumer, 0, Position::Offset(Offset(90)));
+    let refused = only(scene.requests());
+    scene.answer(&refused, &out_of_range());
+
+    scene.seek(assignment, Position::Offset(Offset(15)));
+    let fetch = only(scene.requests());
+    assert_eq!(fetch.fetch().partitions[0].offset, Offset(15));
+    scene.sleep(50);
+    assert!(scene.requests().is_empty(), "the reset's backoff must not cause a second fetch");
+
+    scene.answer_fetch(&fetch, 20, &[(100, entry(100, 15, &["p"]))]);
+    assert_eq!(values(take(&mut scene, consumer)), [(15, "p".into())]);
+}
+
+#[test]
+fn seek_before_or_during_a_pause_decides_where_reading_resumes() {
+    for is_paused_first in [false, true] {
+        let mut scene = Scene::with_topic(config(), &[0]);
+        let (consumer, assignment, requests) = reading(&mut scene, Position::Offset(Offset(0)));
+        scene.answer_fetch(&requests[0], 2, &[(100, entry(100, 0, &["a"]))]);
+        assert_eq!(values(take(&mut scene, consumer)), [(0, "a".into())]);
+        let ahead = only(scene.requests());
+
+        scene.pause(assignment, is_paused_first);
+        scene.seek(assignment, Position::Offset(Offset(0)));
+        scene.pause(assignment, true);
+        scene.answer_fetch(&ahead, 2, &[(100, entry(100, 1, &["b"]))]);
+        scene.pause(assignment, false);
+        assert!(take(&mut scene, consumer).is_none());
+
+        let fetch = only(scene.requests());
+        assert_eq!(fetch.fetch().partitions[0].offset, Offset(0));
+        scene.answer_fetch(&fetch, 2, &[(100, entry(100, 0, &["a"]))]);
+        assert_eq!(values(take(&mut scene, consumer)), [(0, "a".into())]);
+    }
+}
+
+#[test]
+fn offset_lookup_at_a_silent_leader_moves_to_the_new_leader() {
+    let mut cluster = super::three_brokers::ThreeBrokers::new(|_| {});
+    cluster.scene.send("t", Some(0), "a", crate::Durability::QuorumDurable, 1).unwrap();
+    cluster.run(5);
+
+    cluster.broker(1).is_silent = true;
+    let consumer = cluster.scene.engine.consumer(ConsumerConfig::default());
+    cluster.scene.assign(consumer, 0, Position::Beginning);
+    cluster.elect_and_tell(2, &[2, 3]);
+    cluster.run(2_500);
+
+    assert_eq!([1, 2].map(|id| cluster.count(id, FrameKind::Offsets)), [1, 1]);
+    assert_eq!(values(take(&mut cluster.scene, consumer)), [(0, "a".into())]);
+}
+
+#[test]
+fn leader_change_ends_the_backoff_of_a_redirect_but_not_of_an_overload() {
+    let mut scene = Scene::with_topic(config(), &[0; 2]);
+    scene.consume(ConsumerConfig::default(), 0..2, 0);
+    let [overloaded, redirected] = scene.requests().try_into().unwrap();
+    scene.refuse(&overloaded, ErrorCode::Overloaded, 200);
+    scene.refuse(&redirected, ErrorCode::NotLeader, 0);
+    let describe = only(scene.requests());
+    scene.answer(&describe, &TopicDescribeReply { topic: topic("t", &[1; 2]) });
+
+    let partitions = |request: &ClientRequest| -> Vec<u32> {
+        request.fetch().partitions.iter().map(|wanted| wanted.partition.0).collect()
+    };
+    let at_once = only(scene.handshake());
+    assert_eq!(partitions(&at_once), [101]);
+    scene.sleep(190);
+    assert!(scene.requests().is_empty());
+
+    // Jitter extends the backoff to at most 300 ms.
+    scene.sleep(120);
+    let later = only(scene.requests());
+    assert_eq!(partitions(&later), [100]);
+    assert_eq!(later.link, at_once.link);
+}
+
+#[test]
+fn topic_recreated_after_an_offset_reset_is_read_from_its_beginning() {
+    let mut scene = Scene::with_topic(config(), &[0]);
+    scene.consume(ConsumerConfig::default().out_of_range(OutOfRange::Earliest), [0], 90);
+    let refused = only(scene.requests());
+    scene.answer(&refused, &out_of_range());
+    scene.sleep(20);
+
+    let fetch = only(scene.requests());
+    scene.refuse_partition(&fetch, 0, ErrorCode::UnknownPartition);
+    let mut recreated = topic("t", &[0]);
+    (recreated.id, recreated.places[0].partition) = (crate::TopicId(2), PartitionId(200));
+    let describe = only(scene.requests());
+    scene.answer(&describe, &TopicDescribeReply { topic: recreated });
+
+    let lookup = only(scene.requests());
+    assert_eq!(lookup.header.kind, FrameKind::Offsets, "offset 10 belongs to the old topic");
+    scene.answer(&lookup, &offsets(200, 0, 30));
+    let fetch = only(scene.requests());
+    let wanted = fetch.fetch().partitions[0];
+    assert_eq!((wanted.partition, wanted.offset), (PartitionId(200), Offset(0)));
+}
