@@ -272,6 +272,8 @@ async fn load(disk: Disk, directory: DirectoryId, lane: LaneId) -> Result<Outcom
         return Ok(Outcome::Loaded(File::Missing, None));
     }
 
+    // The previous process may have been killed before it had made the file's name durable.
+    disk.sync_folder(name::manifests(directory)).await.or(Err(LogFailure::Recovery))?;
     let block = disk.read(file, 0, BLOCK_BYTES as u64, READ_ATTEMPTS).await;
     Ok(Outcome::Loaded(File::Open(file), block.ok()))
 }

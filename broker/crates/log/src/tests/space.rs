@@ -46,6 +46,18 @@ fn segment_name_is_durable_before_its_first_write_group_is_written() {
 }
 
 #[test]
+fn startup_makes_the_name_of_an_existing_manifest_durable() {
+    let mut rig = Rig::new(config(), Rig::fresh().disk.after_power_cut(|_, _| true));
+    let mut synced = Vec::new();
+    while !rig.requests.is_empty() {
+        if let DiskRequest::SyncFolder { path } = rig.complete(|_| true) {
+            synced.push(path.relative.to_string());
+        }
+    }
+    assert!(synced.contains(&"manifests".to_owned()), "{synced:?}");
+}
+
+#[test]
 fn roll_requests_only_write_groups_and_flushes() {
     let mut rig = Rig::fresh();
     while rig.log.counters().rolls == 0 {

@@ -48,7 +48,7 @@ pub struct VoteFile {
 #[derive(Debug)]
 enum State {
     Closed,
-    /// The disk had no space to create a file for this vote.
+    /// The file for this vote could not be created, for lack of disk space or file descriptors.
     AwaitingSpace(Vote),
     /// The file is open, and this is its latest record.
     Open(FileId, VoteRecord),
@@ -84,10 +84,7 @@ impl VoteFile {
     pub fn create(&mut self, cx: &mut Cx<'_>, vote: Vote) {
         assert!(self.is_closed());
         let identity = self.identity;
-        let work = async move |disk| match identity.create_empty(&disk).await {
-            Err(DiskError::Full) => Ok((State::AwaitingSpace(vote), VoteEvent::None)),
-            created => identity.publish(disk, created?, vote).await,
-        };
+        let work = async move |disk| identity.create(disk, vote).await;
         self.state = State::Busy(DiskJob::start(&mut cx.io(), self.owner, work));
     }
 
@@ -161,21 +158,31 @@ impl Identity {
         };
 
         let bytes = disk.read(file, 0, VOTE_BYTES as u64, 2).await;
-        match bytes.ok().and_then(|bytes| VoteRecord::decode(self.lane, self.incarnation, &bytes)) {
-            Some(found) => Ok((State::Open(file, found), VoteEvent::Loaded { vote: found.vote })),
-            None => close(disk, file, VoteEvent::Unreadable).await,
-        }
+        let found =
+            bytes.ok().and_then(|bytes| VoteRecord::decode(self.lane, self.incarnation, &bytes));
+        let Some(found) = found else { return close(disk, file, VoteEvent::Unreadable).await };
+
+        // The previous process may have been killed before it had made this vote or the file's name durable.
+        disk.fsync(file).await?;
+        disk.sync_folder(vote_folder(self.directory)).await?;
+        Ok((State::Open(file, found), VoteEvent::Loaded { vote: found.vote }))
     }
 
-    /// Creates the file under a temporary name, replacing any remains of an interrupted attempt.
-    async fn create_empty(self, disk: &Disk) -> Result<FileId, DiskError> {
-        disk.make_folder(vote_folder(self.directory)).await?;
-        disk.remove(self.path("new")).await?;
-        disk.create(self.path("new"), VOTE_BYTES as u64).await
-    }
+    /// Writes the first vote under a temporary name, and then gives the file its final name.
+    async fn create(self, disk: Disk, vote: Vote) -> Outcome {
+        let create_empty = async {
+            disk.make_folder(vote_folder(self.directory)).await?;
+            // An interrupted attempt may have left a file behind.
+            disk.remove(self.path("new")).await?;
+            disk.create(self.path("new"), VOTE_BYTES as u64).await
+        };
+        let file = match create_empty.await {
+            Err(DiskError::Full | DiskError::Resources) => {
+                return Ok((State::AwaitingSpace(vote), VoteEvent::None));
+            }
+            created => created?,
+        };
 
-    /// Writes the first vote into a new file, and gives the file its final name.
-    async fn publish(self, disk: Disk, file: FileId, vote: Vote) -> Outcome {
         let record = VoteRecord { number: 0, vote };
         let mut bytes = vec![0; VOTE_BYTES];
         record.encode(self.lane, self.incarnation, &mut bytes[..BLOCK_BYTES]);
@@ -200,4 +207,71 @@ impl Identity {
 async fn close(disk: Disk, file: FileId, event: VoteEvent) -> Outcome {
     disk.close(file).await;
     Ok((State::Closed, event))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use corelog_base::io::disk::DiskRequest;
+    use corelog_base::io::time::{Monotonic, Now, Wall};
+    use corelog_log::{Io, OpIds};
+    use corelog_testkit::SimMemory;
+
+    use super::*;
+
+    const IDENTITY: Identity =
+        Identity { lane: LaneId(5), directory: DirectoryId(0), incarnation: Incarnation(1) };
+
+    /// Runs `work` against a disk that answers with `answer`. Returns the event and all requests.
+    fn run(
+        work: impl AsyncFnOnce(Disk) -> Outcome + 'static,
+        answer: impl Fn(&mut SimMemory, &DiskRequest) -> DiskDone,
+    ) -> (VoteEvent, Vec<DiskRequest>) {
+        let (mut memory, mut ops, mut queue) =
+            (SimMemory::new(1), OpIds::default(), VecDeque::new());
+        let now = Now { monotonic: Monotonic(1), wall: Wall(1) };
+        let mut io = Io { now, memory: &mut memory, disk_queue: &mut queue, ops: &mut ops };
+        let mut job = DiskJob::start(&mut io, 0, work);
+        loop {
+            let done = answer(&mut memory, &queue.back().unwrap().1);
+            let mut io = Io { now, memory: &mut memory, disk_queue: &mut queue, ops: &mut ops };
+            if let Some(outcome) = job.on_done(&mut io, done) {
+                let event = outcome.map_or(VoteEvent::Failed, |(_, event)| event);
+                return (event, queue.into_iter().map(|(_, request)| request).collect());
+            }
+        }
+    }
+
+    #[test]
+    fn vote_that_a_killed_process_has_left_is_made_durable_before_it_is_used() {
+        let record = VoteRecord { number: 0, vote: Vote::default() };
+        let mut bytes = vec![0; VOTE_BYTES];
+        record.encode(IDENTITY.lane, IDENTITY.incarnation, &mut bytes[..BLOCK_BYTES]);
+
+        let answer = |memory: &mut SimMemory, request: &DiskRequest| match request {
+            DiskRequest::Open { .. } => DiskDone::Opened { bytes: VOTE_BYTES as u64 },
+            DiskRequest::Read { slot, .. } => {
+                memory.deliver_read(*slot, &bytes);
+                DiskDone::Done
+            }
+            _ => DiskDone::Done,
+        };
+        let (event, requests) = run(async |disk| IDENTITY.load(disk).await, answer);
+        assert_eq!(event, VoteEvent::Loaded { vote: record.vote });
+        assert!(
+            matches!(requests[..], [.., DiskRequest::Flush { .. }, DiskRequest::SyncFolder { .. }]),
+            "{requests:?}"
+        );
+    }
+
+    #[test]
+    fn creation_without_a_free_file_descriptor_is_retried_instead_of_failing_the_directory() {
+        let answer = |_: &mut SimMemory, request: &DiskRequest| match request {
+            DiskRequest::Create { .. } => DiskDone::Failed(DiskError::Resources),
+            _ => DiskDone::Done,
+        };
+        let (event, _) = run(async |disk| IDENTITY.create(disk, Vote::default()).await, answer);
+        assert_eq!(event, VoteEvent::None);
+    }
 }
