@@ -191,11 +191,8 @@ impl Scan {
         if !self.is_done() || self.is_void {
             return None;
         }
-        Some(Scanned {
-            cycle: self.compaction_offset.cycle,
-            began_at: self.began_at,
-            scan_result: self.scan_result,
-        })
+        let Self { began_at, scan_result, .. } = self;
+        Some(Scanned { cycle: self.compaction_offset.cycle, began_at, scan_result })
     }
 
     /// Reads the next batches if the next step is due.

@@ -36,7 +36,7 @@ const SCRUB_REFRESH: Nanos = Nanos::from_secs(300);
 const READ_ATTEMPTS: u8 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum File {
+enum FileState {
     /// The next write creates the file.
     Missing,
     /// The disk had no space to create the file. Work that normally waits for the manifest proceeds, because there is
@@ -49,14 +49,14 @@ enum File {
 #[derive(Debug)]
 enum Outcome {
     /// The file, and its bytes if they could be read.
-    Loaded(File, Option<Vec<u8>>),
+    Loaded(FileState, Option<Vec<u8>>),
     Stored(FileId),
     NoSpace,
 }
 
 #[derive(Debug)]
 pub struct ManifestFile {
-    file: File,
+    file: FileState,
     job: LogJob<Outcome>,
     /// The manifest's content: initially as read from the disk, and later as it will next be written.
     content: Manifest,
@@ -73,7 +73,7 @@ pub struct ManifestFile {
 impl ManifestFile {
     pub fn new() -> Self {
         Self {
-            file: File::Missing,
+            file: FileState::Missing,
             job: LogJob::default(),
             content: Manifest::default(),
             is_stored: false,
@@ -131,7 +131,7 @@ impl ManifestFile {
     /// Called when a segment becomes active or is dropped from the log.
     pub fn on_segments_changed(&mut self) {
         self.are_segments_changed = true;
-        if self.file != File::AwaitingSpace {
+        if self.file != FileState::AwaitingSpace {
             self.due_at = Monotonic(0);
         }
     }
@@ -153,7 +153,7 @@ impl ManifestFile {
     /// Whether the manifest on disk lists the log's current segments. Also true if there is no manifest.
     pub fn lists_current_segments(&self) -> bool {
         // While the disk has no space for the file, there is no manifest that could be out of date.
-        self.file == File::AwaitingSpace || self.is_idle() && !self.are_segments_changed
+        self.file == FileState::AwaitingSpace || self.is_idle() && !self.are_segments_changed
     }
 
     #[inline]
@@ -163,7 +163,7 @@ impl ManifestFile {
 
     /// Whether the manifest is idle: it has no request in flight and is not waiting for space.
     pub fn is_idle(&self) -> bool {
-        !self.job.is_running() && self.file != File::AwaitingSpace
+        !self.job.is_running() && self.file != FileState::AwaitingSpace
     }
 
     /// Whether a write is scheduled, however far in the future.
@@ -222,15 +222,17 @@ impl ManifestFile {
         self.content = content;
         self.are_segments_changed = false;
         self.due_at = Monotonic::NEVER;
-        if self.file == File::AwaitingSpace {
-            self.file = File::Missing;
+        if self.file == FileState::AwaitingSpace {
+            self.file = FileState::Missing;
         }
 
         let LogConfig { directory, lane, .. } = common.config;
         let block = manifest_block(&self.content, &common.config);
         let file = self.file;
         self.job.start(common, io, Purpose::Manifest, async move |disk| {
-            let File::Open(file) = file else { return create(disk, directory, lane, block).await };
+            let FileState::Open(file) = file else {
+                return create(disk, directory, lane, block).await;
+            };
             store(&disk, file, block).await?;
             Ok(Outcome::Stored(file))
         });
@@ -249,11 +251,11 @@ impl ManifestFile {
                 return true;
             }
             Some(Outcome::Stored(file)) => {
-                self.file = File::Open(file);
+                self.file = FileState::Open(file);
                 self.is_stored = true;
             }
             Some(Outcome::NoSpace) => {
-                self.file = File::AwaitingSpace;
+                self.file = FileState::AwaitingSpace;
                 self.due_at = io.now.monotonic + common.config.ticks(REFRESH_TICKS);
             }
         }
@@ -264,18 +266,18 @@ impl ManifestFile {
 /// Reads the manifest. A missing, truncated or unreadable manifest is not an error, because it is simply rewritten.
 async fn load(disk: Disk, directory: DirectoryId, lane: LaneId) -> Result<Outcome, LogFailure> {
     let (file, bytes) = match disk.open(name::manifest(directory, lane)).await {
-        Err(DiskError::Missing) => return Ok(Outcome::Loaded(File::Missing, None)),
+        Err(DiskError::Missing) => return Ok(Outcome::Loaded(FileState::Missing, None)),
         opened => opened.or(Err(LogFailure::Recovery))?,
     };
     if bytes < BLOCK_BYTES as u64 {
         disk.close(file).await;
-        return Ok(Outcome::Loaded(File::Missing, None));
+        return Ok(Outcome::Loaded(FileState::Missing, None));
     }
 
     // The previous process may have been killed before it had made the file's name durable.
     disk.sync_folder(name::manifests(directory)).await.or(Err(LogFailure::Recovery))?;
     let block = disk.read(file, 0, BLOCK_BYTES as u64, READ_ATTEMPTS).await;
-    Ok(Outcome::Loaded(File::Open(file), block.ok()))
+    Ok(Outcome::Loaded(FileState::Open(file), block.ok()))
 }
 
 async fn create(

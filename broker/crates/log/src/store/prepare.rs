@@ -45,11 +45,8 @@ impl Spare {
     /// Closes the file so that the cleaner can remove it. If the removal fails, the next startup removes the file
     /// because of its `.new` name.
     pub fn discard(self, common: &mut Common, io: &mut Io<'_>) {
-        common.request(
-            io,
-            Purpose::CloseSpare(self.sequence),
-            DiskRequest::Close { file: self.file },
-        );
+        let Self { sequence, file, .. } = self;
+        common.request(io, Purpose::CloseSpare(sequence), DiskRequest::Close { file });
     }
 }
 
