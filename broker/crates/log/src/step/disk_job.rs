@@ -155,7 +155,7 @@ enum Progress<T> {
 impl<T> DiskJob<T> {
     /// Starts `work`, which must submit at least one request. `owner` is put into the request ids (see [`OpIds`]).
     pub fn start(io: &mut Io<'_>, owner: u16, work: impl AsyncFnOnce(Disk) -> T + 'static) -> Self {
-        let (job, request) = Self::new(io, owner, work);
+        let (job, request) = Self::new(io, Disk { owner, mailbox: Rc::default() }, work);
         io.disk(owner, request);
         job
     }
@@ -177,10 +177,11 @@ impl<T> DiskJob<T> {
 
     fn new(
         io: &mut Io<'_>,
-        owner: u16,
+        disk: Disk,
         work: impl AsyncFnOnce(Disk) -> T + 'static,
     ) -> (Self, DiskRequest) {
-        let disk = Disk { owner, mailbox: Rc::default() };
+        // A canceled job may have left its last reply behind.
+        disk.mailbox.borrow_mut().reply = None;
         let for_work = disk.clone();
         let future = Job::new(async move { work(for_work).await });
         let mut job = Self { disk, future, read: None };
@@ -227,17 +228,21 @@ impl<T> DiskJob<T> {
 /// failed, [`Self::on_done`] cancels the job, so that nothing more is written. The log closes a canceled job's files when
 /// it stops.
 #[derive(Debug)]
-pub struct LogJob<T>(Option<(Purpose, DiskJob<Result<T, LogFailure>>)>);
+pub struct LogJob<T> {
+    running: Option<(Purpose, DiskJob<Result<T, LogFailure>>)>,
+    /// Reused by each job, which saves an allocation.
+    mailbox: Rc<RefCell<Mailbox>>,
+}
 
 impl<T> Default for LogJob<T> {
     fn default() -> Self {
-        Self(None)
+        Self { running: None, mailbox: Rc::default() }
     }
 }
 
 impl<T> LogJob<T> {
     pub fn is_running(&self) -> bool {
-        self.0.is_some()
+        self.running.is_some()
     }
 
     pub fn start(
@@ -248,9 +253,10 @@ impl<T> LogJob<T> {
         work: impl AsyncFnOnce(Disk) -> Result<T, LogFailure> + 'static,
     ) {
         assert!(!self.is_running(), "one job at a time");
-        let (job, request) = DiskJob::new(io, common.config.owner, work);
+        let disk = Disk { owner: common.config.owner, mailbox: Rc::clone(&self.mailbox) };
+        let (job, request) = DiskJob::new(io, disk, work);
         common.request(io, purpose, request);
-        self.0 = Some((purpose, job));
+        self.running = Some((purpose, job));
     }
 
     /// Called when the request in flight completes. Returns the result if the job has succeeded.
@@ -263,12 +269,12 @@ impl<T> LogJob<T> {
 
     /// Like [`Self::on_done`], but the job continues even if the log has failed.
     pub fn resume(&mut self, common: &mut Common, io: &mut Io<'_>, done: DiskDone) -> Option<T> {
-        let (purpose, mut job) = self.0.take()?;
+        let (purpose, mut job) = self.running.take()?;
         job.reply(io.memory, done);
         match job.poll(io) {
             Progress::Request(request) => {
                 common.request(io, purpose, request);
-                self.0 = Some((purpose, job));
+                self.running = Some((purpose, job));
             }
             Progress::Done(Ok(result)) => return Some(result),
             Progress::Done(Err(failure)) => common.fail(failure),
@@ -278,7 +284,7 @@ impl<T> LogJob<T> {
 
     /// See [`DiskJob::cancel`].
     pub fn cancel(&mut self, memory: &mut dyn Memory) {
-        if let Some((_, job)) = self.0.take() {
+        if let Some((_, job)) = self.running.take() {
             job.cancel(memory);
         }
     }

@@ -486,10 +486,10 @@ async fn write_segment(
     use DiskError::{Exists, Full, Resources};
     let SegmentHeader { lane, sequence, file_bytes, .. } = header;
     let temporary =
-        name::preparation(directory, lane, spare.map_or(sequence, |spare| spare.sequence));
+        || name::preparation(directory, lane, spare.map_or(sequence, |spare| spare.sequence));
     let file = match spare {
         Some(spare) => spare.file,
-        None => match disk.create(temporary.clone(), file_bytes).await {
+        None => match disk.create(temporary(), file_bytes).await {
             // Running out of space or file descriptors may be temporary, so the log retries later instead of failing.
             Err(Full | Resources | Exists) => return Ok(Outcome::DiskFull),
             created => created?,
@@ -502,7 +502,7 @@ async fn write_segment(
         // On a copy-on-write file system, even an overwrite needs free space.
         Err(Full) => {
             disk.close(file).await;
-            _ = disk.remove(temporary).await;
+            _ = disk.remove(temporary()).await;
             return Ok(Outcome::DiskFull);
         }
         written => written?,
