@@ -35,7 +35,7 @@ enum Command {
     /// Compare the latency of durable records with the baseline, kill brokers under load, and prove that nothing is
     /// lost
     Demo(OnDisk<demo::Arguments>),
-    /// Measure the baseline: the least that a broker of this kind could cost on this machine
+    /// Measure the baseline: the lowest latency and CPU cost that a broker could reach on this machine
     #[command(alias = "floor")]
     Baseline(OnDisk<baseline::Arguments>),
     /// Measure one application alone, and next to each of eleven noisy neighbours. Also works on Kafka

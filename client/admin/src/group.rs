@@ -206,7 +206,7 @@ input! {
         #[serde(default, deserialize_with = "non_empty", skip_serializing_if = "Vec::is_empty")]
         partitions: Vec<u32>,
         /// New position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago).
-        #[arg(long, value_name = "PLACE", group = "target")]
+        #[arg(long, value_name = "POSITION", group = "target")]
         to: Option<Place>,
         /// Instead, skip this many records in each partition, or rewind if negative.
         #[arg(long, value_name = "COUNT", group = "target", allow_negative_numbers = true)]

@@ -413,10 +413,10 @@ pub struct Consume {
     pub partitions: Vec<u32>,
     /// Start position: beginning, end, offset:42, time:2026-01-31T12:00:00Z or time:-10m (ten minutes ago). A time may
     /// have any UTC offset, as in +05:30. A time without an offset is local time.
-    #[arg(long, default_value = "beginning", value_name = "PLACE", allow_hyphen_values = true)]
+    #[arg(long, default_value = "beginning", value_name = "POSITION", allow_hyphen_values = true)]
     pub from: Place,
     /// Stop before this position: end (the current one), or any position as for --from.
-    #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
     pub until: Option<Place>,
     /// Stop after this many records.
     #[arg(long, value_name = "COUNT")]

@@ -107,7 +107,7 @@ fn summary(context: &Context, output: &mut Output, status: &StatusReply) -> Resu
         count(status.total("records_in").unwrap_or(0)),
         count(status.total("requests_forwarded").unwrap_or(0)),
     )?;
-    output.line("write group times of the last one to two minutes")?;
+    output.line("disk latencies over the last one to two minutes")?;
     let columns = [
         ">SHARD",
         ">LANES",

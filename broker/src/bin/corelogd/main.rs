@@ -37,8 +37,8 @@ Files of the systemd unit:
 
 Exit codes:
   64  a setting is wrong
-  65  `runtime.io` demands io_uring, which is not available
-  66  `runtime.io` demands io_uring, and too little memory may be locked
+  65  `runtime.io` requires io_uring, which is not available
+  66  `runtime.io` requires io_uring, but the locked memory limit is too low
   67  no direct I/O on the file system
   68  a port cannot be used
   69  the data directory is in use
@@ -47,7 +47,7 @@ Exit codes:
   72  the identity file is damaged
   73  the disk is full
   74  fewer cores than shards
-  75  a data directory is not writable, not mounted, or has lost its folders
+  75  a data directory is not writable, not mounted, or is missing its subdirectories
   76  the runtime failed
   77  the graceful stop took too long";
 

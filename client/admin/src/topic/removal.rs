@@ -24,7 +24,7 @@ input! {
         /// Name of the topic.
         pub topic: String,
         /// Delete all records before this position: offset:42, time:2026-01-31T12:00:00Z, time:-7d or end.
-        #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
+        #[arg(long, value_name = "POSITION", allow_hyphen_values = true)]
         before: Place,
         /// Trim only this partition. Default: all.
         #[arg(long, value_name = "NUMBER")]

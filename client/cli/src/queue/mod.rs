@@ -299,7 +299,7 @@ fn first_due_ms(batch: &FetchedBatch, record: &FetchedRecord<'_>, queue_delay_ms
 fn settings_text(Name { topic, queue }: &Name, it: &QueueSettings) -> String {
     let time = |ms: u32| millis(ms.into());
     let lines = [
-        ("lease", format!("{}, at most {} per partition", time(it.lease_ms), it.leases_max)),
+        ("lease", format!("{}, at most {} leases per partition", time(it.lease_ms), it.leases_max)),
         (
             "deliveries",
             if it.deliveries_max == 0 { "unlimited".into() } else { it.deliveries_max.to_string() },
