@@ -140,7 +140,8 @@ pub fn print_overview(output: &mut Output, overview: &Value) -> Result<()> {
         return writeln!(output, "groups cannot be listed: {}", cell(&overview["error"]));
     };
     let (count, stuck, behind) = (&overview["count"], &overview["stuck"], &overview["behind"]);
-    let mut line = format!("consumer groups in the cluster: {count} ({stuck} stuck, {behind} behind)");
+    let mut line =
+        format!("consumer groups in the cluster: {count} ({stuck} stuck, {behind} behind)");
     for (field, label) in [("lag_unknown", "lag unknown"), ("omitted", "not shown")] {
         if overview[field] != 0 {
             line += &format!(", {label} {}", overview[field]);

@@ -115,11 +115,22 @@ pub fn retention(seed: u64, length: usize) -> Checked<Trial> {
 /// Two crashes that each keep a later write group but lose an earlier one. The swept run begins after the second crash.
 /// It truncates the log, appends different entries at the same LSNs, and is then crashed.
 pub fn truncation(seed: u64, length: usize) -> Checked<Trial> {
+    // Whether two writes are ever in flight together depends on the random schedule, so try several schedules.
+    for attempt in 0..20 {
+        if let Some(trial) = truncate_twice(seed + 100 * attempt, length)? {
+            return Ok(trial);
+        }
+    }
+    Err("no crash truncates a write group".into())
+}
+
+/// Returns `None` if this seed's schedule has no crash that truncates the log.
+fn truncate_twice(seed: u64, length: usize) -> Checked<Option<Trial>> {
     let mut trial = appends(seed, 1)?;
     for life_number in 1..=2 {
         let mut images = torn(&trial);
         let (image, survey) = loop {
-            let image = CowImage::from(images.pop().ok_or("no crash truncates a commit")?);
+            let Some(image) = images.pop().map(CowImage::from) else { return Ok(None) };
             let (survey, _) = trial.surveyor.look(&image, seed)?;
             if survey.report.commits_truncated > 0 {
                 break (image, survey);
@@ -130,7 +141,7 @@ pub fn truncation(seed: u64, length: usize) -> Checked<Trial> {
         life.durable()?;
         trial = life.end("truncation");
     }
-    Ok(trial)
+    Ok(Some(trial))
 }
 
 /// Returns the images after crashes that kept only the last of several writes in flight.
