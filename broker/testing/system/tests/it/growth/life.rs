@@ -19,7 +19,7 @@ fn first_broker_is_secured_grown_healed_and_upgraded() -> Result<()> {
     in_folder(|folder| {
         let mut hosts = Hosts::new(folder, &SETTINGS)?;
         let mut terminal = Shell::on_host(&hosts.brokers, 0);
-        let readme = manual("Your first records", 1)?;
+        let readme = manual("Quick start", 1)?;
         let start = &readme[readme.find("corelogd ").context("the README starts no broker")?..];
         hosts.launch(1, start)?;
         terminal.retry("corelog topic create orders --partitions 4")?;
