@@ -26,7 +26,7 @@ pub const POOLS_MAX: usize = 16;
 /// Maximum number of existing lanes that a broker can assign to its pools.
 pub const GIVEN_LANES_MAX: usize = 64;
 /// By default, a broker leads at most this many ordinary lanes, until it has so many partitions that it needs more.
-/// Each lane fsyncs separately, so spreading a light load over more lanes would cost more fsyncs.
+/// Each shard fsyncs separately, so spreading a light load over more shards would cost more fsyncs.
 pub const FIRST_LANES_MAX: u16 = 8;
 
 const NAME_BYTES_MAX: usize = 32;

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CapabilitySet, CpuSet, capabilities, sched_getaffinity, sched_setaffinity};
 
+use crate::BlockDevice;
+
 /// Maximum number of cores that Linux supports.
 const CORES_MAX: usize = 8192;
 
@@ -74,7 +76,9 @@ impl DirectoryFacts {
             }
             facts.file_system = file_system(path)?;
             facts.free_bytes = free_bytes(path)?;
-            (facts.logical_block_bytes, facts.physical_block_bytes) = block_sizes(metadata.dev());
+            let device = BlockDevice::of(metadata.dev());
+            facts.logical_block_bytes = device.logical_block_bytes;
+            facts.physical_block_bytes = device.physical_block_bytes;
             // These file systems accept O_DIRECT and ignore it.
             if matches!(facts.file_system.as_str(), "tmpfs" | "ramfs") {
                 facts.direct_io_error = Some("it keeps files in memory".into());
@@ -145,19 +149,6 @@ fn file_system(path: &Path) -> io::Result<String> {
         0x2fc12fc1 => "zfs".into(),
         other => format!("a file system of type {other:#x}"),
     })
-}
-
-fn block_sizes(device: u64) -> (u64, u64) {
-    let base = format!("/sys/dev/block/{}:{}", libc::major(device), libc::minor(device));
-    // A partition has no `queue` folder, so fall back to the folder of its device, one level up.
-    let read = |name: &str| {
-        ["queue", "../queue"]
-            .iter()
-            .find_map(|folder| fs::read_to_string(format!("{base}/{folder}/{name}")).ok())
-            .and_then(|text| text.trim().parse().ok())
-            .unwrap_or(0)
-    };
-    (read("logical_block_size"), read("physical_block_size"))
 }
 
 /// Allocates and writes one block with O_DIRECT into an unnamed temporary file, which is deleted when it is closed.

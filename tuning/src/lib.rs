@@ -8,6 +8,7 @@
 
 mod cgroup;
 mod container;
+mod device;
 mod facts;
 mod io_backend;
 mod sizing;
@@ -15,6 +16,7 @@ mod sizing;
 use std::path::PathBuf;
 
 pub use cgroup::Cgroup;
+pub use device::BlockDevice;
 pub use facts::{
     DirectoryFacts, HostFacts, allowed_cores, core_list, free_bytes, parse_cores, pin_thread,
 };

@@ -207,6 +207,13 @@ groups:
         annotations:
           summary: "A broker drops log lines. Run `corelog cluster status` for the next step."
           runbook: operating/findings.md#log_lines_dropped
+      - alert: CorelogDiskThrottled
+        expr: max by (job) (corelog_health_findings{condition="disk_throttled"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A disk limits its operations per second. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#disk_throttled
       - alert: CorelogOpenFilesScarce
         expr: max by (job) (corelog_health_findings{condition="open_files_scarce"}) > 0
         for: 5m

@@ -93,7 +93,17 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("queue_records_held_back", "queue_held_back_records", "Newest records that their queues \
         have not read, because delays, retries and keys fill their memory."),
     ("log_commits", "log_commits_total", "Write groups written to disk."),
-    ("log_flushes", "log_flushes_total", "Number of fsyncs."),
+    ("log_flushes", "log_flushes_total", "Number of fsyncs of segments."),
+    ("log_fragments", "journal_fragments_total", "Times that a lane has added entries to a \
+        write of the redo journal."),
+    ("journal_writes", "journal_writes_total", "Durable writes to the redo journals. Each is \
+        shared by all lanes of the shard."),
+    ("journal_bytes", "journal_written_bytes_total", "Bytes written to the redo journals, \
+        including padding."),
+    ("journals_ready", "journals_ready", "Redo journals in use. Without one, each lane fsyncs \
+        its own segment."),
+    ("write_groups_restored", "journal_restored_write_groups_total", "Write groups that were \
+        restored from the redo journals at startup."),
     ("log_rolls", "log_rolls_total", "Rollovers to a new segment."),
     ("log_bytes_data", "log_written_bytes_total", "Bytes of entries written to the disk."),
     ("log_bytes_padding", "log_padding_bytes_total", "Bytes written to pad the last block of a write group."),
@@ -127,7 +137,6 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("driver_disk_writes", "driver_disk_writes_total", "Writes to the disk."),
     ("driver_disk_flushes", "driver_disk_flushes_total", "Number of fsyncs."),
     ("driver_disk_reads", "driver_disk_reads_total", "Reads from the disk."),
-    ("driver_disk_zeroes", "driver_disk_zeroes_total", "I/O requests to zero-fill part of a file."),
     ("driver_disk_others", "driver_disk_others_total", "Other disk I/O requests, such as opening or removing a file."),
     ("driver_loop_passes", "driver_loop_passes_total", "Passes of the shard's event loop."),
     ("driver_loop_waits", "driver_loop_waits_total", "Event loop passes after which the shard had nothing left to do."),

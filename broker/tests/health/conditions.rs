@@ -478,3 +478,47 @@ fn files_near_the_limit_of_open_files_are_reported() {
     fs::remove_dir_all(files).unwrap();
     operator.sees_the_end(broker);
 }
+
+/// A cgroup (version 1) that limits the write operations of a broker.
+struct Throttle(PathBuf);
+
+impl Throttle {
+    fn apply(broker: &Broker, iops: u32) -> Option<Self> {
+        let cgroup = Self(format!("/sys/fs/cgroup/blkio/corelog-{}", broker.pid()).into());
+        fs::create_dir(&cgroup.0).ok()?;
+        let device =
+            Command::new("stat").args(["-c", "%Hd:%Ld"]).arg(&broker.data).output().ok()?;
+        let limit = format!("{} {iops}", String::from_utf8_lossy(&device.stdout).trim());
+        fs::write(cgroup.0.join("blkio.throttle.write_iops_device"), limit).ok()?;
+        fs::write(cgroup.0.join("cgroup.procs"), broker.pid().to_string()).ok()?;
+        Some(cgroup)
+    }
+}
+
+impl Drop for Throttle {
+    fn drop(&mut self) {
+        let pids = fs::read_to_string(self.0.join("cgroup.procs")).unwrap_or_default();
+        pids.lines().for_each(|pid| _ = fs::write("/sys/fs/cgroup/blkio/cgroup.procs", pid));
+        _ = fs::remove_dir(&self.0);
+    }
+}
+
+#[test]
+fn iops_limit_that_the_broker_does_not_know_is_reported_with_its_value() {
+    let (mut operator, mut brokers) = (Operator::new(), prepared::<1>());
+    let client = start(&mut brokers);
+    // The broker reads its cgroup only at startup.
+    let Some(throttle) = Throttle::apply(&brokers[0], 300) else {
+        return corelog_testhost::skip("cannot create a blkio cgroup");
+    };
+    let write = || {
+        (0..50).for_each(|_| write_orders(&client, b"more"));
+        brokers[0].get("/healthz").body
+    };
+    let report = until(write, |body| body.contains("disk_throttled"));
+    let iops =
+        report.split("at about ").nth(1).and_then(|rest| rest.split(' ').next()?.parse().ok());
+    assert!(iops.is_some_and(|iops: u32| (200..=400).contains(&iops)), "{report}");
+    operator.sees(&brokers[0], DEGRADED, "disk_throttled", "throttles writes at about");
+    drop(throttle);
+}

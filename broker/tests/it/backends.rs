@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use corelog::{Client, Error, Record};
 use corelog_broker::Broker;
-use corelog_broker::config::IoChoice;
+use corelog_broker::config::{FlushMethod, IoChoice};
 
 use crate::support::{PATIENCE, eventually, has_io_uring, real_directory, small_config};
 
 fn start(directory: &Path, io: IoChoice) -> (Broker, Client) {
     let mut config = small_config(directory);
     config.runtime.io = io;
+    // A descriptor that replaces one with `O_DSYNC` would get no fsync.
+    config.log.flush = FlushMethod::Fdatasync;
     let broker = Broker::start(config).expect("it starts");
     let client = Client::builder().address(broker.address()).connect().expect("a client");
 
@@ -53,16 +55,18 @@ fn each_backend_reads_what_the_other_has_written_before_a_crash() {
     }
 }
 
-/// Points the descriptors of all segments with records at `device`, so that the kernel itself fails the broker's calls.
+/// Points the descriptors of all segments with records, and of the redo journals, at `device`, so that the kernel itself fails the broker's calls.
 fn replace_segments(directory: &Path, device: &File) {
     let lanes = directory.canonicalize().unwrap().join("lanes");
     for entry in fs::read_dir("/proc/self/fd").unwrap().flatten() {
         let path = fs::read_link(entry.path()).unwrap_or_default();
         let is_segment = path.extension().is_some_and(|extension| extension == "seg");
         // Lane 0 has the metadata.
-        if is_segment && path.starts_with(&lanes) && !path.starts_with(lanes.join("0")) {
+        let has_records =
+            is_segment && path.starts_with(&lanes) && !path.starts_with(lanes.join("0"));
+        if has_records || path.starts_with(lanes.with_file_name("redo")) {
             let number = entry.file_name().to_str().unwrap().parse().unwrap();
-            // SAFETY: the broker keeps a segment open until it is removed, so the number still has the same owner.
+            // SAFETY: the broker keeps these files open until they are removed, so the number still has the same owner.
             assert_eq!(unsafe { libc::dup3(device.as_raw_fd(), number, libc::O_CLOEXEC) }, number);
         }
     }

@@ -133,8 +133,9 @@ fn inspect_finds_each_missing_emptied_outdated_or_foreign_file() {
         // A lane's newest segment is prepared and empty. So is the one left by an earlier process, until it is removed.
         let is_segment = name.extension().is_some_and(|kind| kind == "seg");
         let is_first = name.ends_with("00000000000000000000.seg");
-        // The file that records the Kafka port holds no data, and is recreated.
-        if name.extension().is_some_and(|kind| kind == "new" || kind == "port")
+        // The file that records the Kafka port holds no data, and is recreated. After a clean stop there is no journal.
+        if name == Path::new("redo")
+            || name.extension().is_some_and(|kind| kind == "new" || kind == "port")
             || is_segment && !is_first
             || name.starts_with("lanes/0") && is_segment
         {

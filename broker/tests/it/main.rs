@@ -15,6 +15,7 @@ mod lost_files;
 mod nearest;
 mod pools;
 mod recover;
+mod redo_journal;
 mod releases;
 mod replicated;
 mod security;

@@ -20,7 +20,6 @@ pub enum Cause {
     MemoryPressure,
     StolenCore,
     BusyCore,
-    ZeroFilling,
     SegmentRoll,
     Cleaning,
     FlushStall,
@@ -61,12 +60,6 @@ impl Cause {
                 "The shard had more work than its core can do.",
                 "Send larger batches, spread the load with more partitions and `corelog cluster balance`, or add \
                  shards. `corelog clients` shows whose work it is.",
-            ),
-            Self::ZeroFilling => (
-                "zero-filling",
-                "Writes waited for the disk while it filled new space with zeros.",
-                "Send larger batches: write groups above 16 KiB need no zeros. Segments that retention frees are \
-                 reused without zeros. Check the disk's bandwidth limit.",
             ),
             Self::SegmentRoll => (
                 "segment roll",
@@ -124,7 +117,6 @@ pub fn causes_of(request: &SlowRequest) -> Vec<(Cause, u64)> {
         stages.map(|us| us * left / sum);
     // A batch stays in the queue while the log has no space for it.
     let mut disk = queue + write + flush;
-    blame(Cause::ZeroFilling, Disturbance::ZeroFilling, &mut disk);
     let mut queued = queue.min(disk);
     disk -= queued;
     blame(Cause::SegmentRoll, Disturbance::SegmentRoll, &mut queued);

@@ -91,7 +91,7 @@ impl ShardFigures {
                     records_in: rate("records_in"),
                     bytes_in: rate("batch_bytes_in"),
                     bytes_out: rate("fetch_bytes_out"),
-                    commits: rate("log_commits"),
+                    commits: rate("log_commits") + rate("journal_writes"),
                 },
                 produce: grown.latency("total"),
                 stages: StageTimes::NAMES.map(|stage| grown.latency(stage)).into(),

@@ -22,7 +22,7 @@ pub enum Disturbance {
     StolenCore,
     /// The shard kept its core fully busy.
     BusyCore,
-    /// Zeros were being written ahead of the write groups.
+    /// Zeros were being written ahead of the write groups. Only brokers before release 0.6 report this.
     ZeroFilling,
     /// Appends waited for the next segment.
     SegmentRoll,

@@ -292,7 +292,10 @@ impl Driver for Corelog {
                     bytes: value("batch_bytes_in"),
                     // With replication, count only the write groups that the broker wrote as leader. A follower's write
                     // groups contain none of the records that are counted here.
-                    commits: value(if self.replicas > 1 { "commits_led" } else { "log_commits" }),
+                    commits: match self.replicas {
+                        ..=1 => value("log_commits") + value("journal_writes"),
+                        _ => value("commits_led"),
+                    },
                 });
             }
         }

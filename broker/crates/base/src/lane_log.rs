@@ -36,8 +36,8 @@ pub trait LaneLog {
     fn has_refused_records(&self) -> bool {
         self.disk_state().is_full()
     }
-    /// If appends are waiting for a segment, returns the in-flight I/O request that is preparing that segment.
-    fn awaited_segment(&self) -> Option<OpId>;
+    /// If appends are waiting for a new segment or for earlier writes, returns the oldest I/O request that they wait for.
+    fn awaited_request(&self) -> Option<OpId>;
     /// Whether any partition of the lane is or was compacted by key.
     fn has_compaction(&self) -> bool {
         false

@@ -73,8 +73,8 @@ pub const SHARDS_MAX: u16 = 1024;
 
 /// Number of lanes that each shard leads.
 pub const LANES_PER_SHARD_DEFAULT: u16 = 2;
-/// As partitions are created, lanes are added until each shard leads this many. Each lane fsyncs separately, and eight
-/// lanes would cost up to a third of the peak throughput for small records.
+/// As partitions are created, lanes are added until each shard leads this many. Under a heavy load each lane
+/// fsyncs its own segment, so eight lanes would cost up to a third of the peak throughput.
 pub const LANES_PER_SHARD_GROWN_DEFAULT: u16 = 4;
 pub const LANES_PER_SHARD_MAX: u16 = 64;
 
@@ -103,6 +103,10 @@ pub const CLUSTER_VERSION: u16 = 5;
 pub const CLUSTER_VERSION_0_5: u16 = 4;
 /// The lowest cluster version that this program serves: that of release 0.4.0.
 pub const CLUSTER_VERSION_MIN: u16 = 3;
+
+/// Size of a redo journal, unless segments are smaller. At 5,000 writes a second, half of it lasts for 0.4 s, which is how
+/// long a lane can then accumulate a write group.
+pub const JOURNAL_BYTES_MAX: u64 = 16 << 20;
 
 /// Limit on the transaction items that one lane keeps. The items are unfinished transactions, their partitions, and
 /// aborted ranges. At the limit, they take 2 MiB in a checkpoint.

@@ -68,6 +68,20 @@ pub enum Bug {
     /// matching record.
     LookupByAppendTime,
 
+    // The redo journal.
+    /// A log writes a fragment while an earlier write group is neither stored nor in the journal. Checked by
+    /// `sweep/expected.rs` (I1): an entry is acknowledged only when all earlier entries are durable.
+    FragmentAfterUnstoredWriteGroup,
+    /// A replay accepts tables with any journal id. Checked by `check/history.rs` (I34): a record that imitates a journal
+    /// write costs no acknowledged record.
+    JournalIdIgnored,
+    /// A replay treats a journal with a missing write as complete. Violates I18: a loss is always reported. Tested by a
+    /// named scenario, not by seeds.
+    MissingJournalWriteIgnored,
+    /// A replay replaces a write group's header with the shorter one from the journal. Violates I10: damage costs only
+    /// the entry that it hits. Tested by a named scenario, not by seeds.
+    ReplayShortensWriteGroup,
+
     // Memory, disk space and work.
     /// An overloaded shard does not send its error reply. Checked by `check/answers.rs` (I12): each request gets a
     /// reply, or its connection closes.
@@ -316,6 +330,9 @@ impl Bug {
         Bug::AckBeforeLogComparison,
     ];
 
+    /// Bugs that let a record imitate structure, caught by `simulate --forger`.
+    pub const FORGER: &[Bug] = &[Bug::ValueTakenForWriteGroup, Bug::JournalIdIgnored];
+
     /// Pool bugs, caught by `simulate --pools`.
     pub const POOLS: &[Bug] = &[Bug::PlacementIgnoresPools];
 
@@ -369,7 +386,9 @@ impl Bug {
         Bug::FollowerServesStaleEpoch,
         Bug::EmptyDiskVotes,
         Bug::LeadershipNotConfirmed,
-        Bug::ValueTakenForWriteGroup,
+        Bug::FragmentAfterUnstoredWriteGroup,
+        Bug::MissingJournalWriteIgnored,
+        Bug::ReplayShortensWriteGroup,
     ];
 }
 

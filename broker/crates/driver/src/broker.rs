@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::JOURNAL_BYTES_MAX;
 use corelog_controller::BrokerOptions;
 use corelog_controller::admission::FOUNDING_DELAY;
 use corelog_controller::balance::BalanceConfig;
@@ -28,12 +29,13 @@ use corelog_tuning::Sizing;
 use socket2::Socket;
 
 use crate::config::{Config, ConfigError};
+use crate::disk::devices::Devices;
 use crate::disk::directories::Directories;
 use crate::disk::identity::{
     Identity, {self},
 };
-use crate::disk::pacing::Devices;
 use crate::disk::reclaim::Reclaimer;
+use crate::disk::throttling::ThrottleWatch;
 use crate::disk::{file_watch, recover, space};
 use crate::executor::bucket::{self, BucketHandle};
 use crate::executor::command::{Command, ShardHandle, ShardReport};
@@ -160,7 +162,7 @@ impl Driver {
         let handles = (0..shards).map(|_| ShardHandle::new().map_err(StartError::thread));
         let (handles, receivers): (Vec<_>, Vec<_>) = handles.collect::<Result<_, _>>()?;
         broker.start_gate(config, connection_limits, &handles).map_err(StartError::thread)?;
-        let devices = Devices::of(&directories);
+        let devices = Devices::of(&directories, &config.log);
         let worker = bucket::new_worker(&directories, &cores);
         let parts =
             shard_configs.into_iter().zip(mailboxes).zip(receivers.into_iter().zip(executors));
@@ -170,7 +172,6 @@ impl Driver {
                 machine: machine(shard_config),
                 directories: directories.clone(),
                 devices: devices.clone(),
-                flush: config.log.flush,
                 reclaimer: Reclaimer::start(),
                 helper: Helper::start(shard, handles[shard].clone()).map_err(StartError::thread)?,
                 bucket: BucketHandle::new(&worker, &handles[shard]),
@@ -202,8 +203,10 @@ impl Driver {
         housekeeping::warn_of_shared_pool_cores(config, &cores);
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             io = %io_backend, "broker ready");
+        let (groups_max, throttle_watch) =
+            (config.admin.series_max as usize, ThrottleWatch::new(&devices));
         let monitor_thread =
-            monitor.start(broker.handles(), broker.keyring(), config.admin.series_max as usize);
+            monitor.start(broker.handles(), broker.keyring(), groups_max, throttle_watch);
         broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
         Ok(broker)
     }
@@ -558,6 +561,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         metadata_directory: identity.metadata_directory,
         volumes: volumes.clone(),
         log: config.log.clone(),
+        journal_bytes: Some(config.log.segment_bytes.min(JOURNAL_BYTES_MAX)),
         free_bytes_min: config.free_bytes_min,
         memory_bytes: usize::try_from(resources.sizing.shard_bytes).unwrap_or(usize::MAX),
         frame_bytes_max: config.network.frame_bytes_max as usize,

@@ -291,6 +291,17 @@ fn check_activity(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
                 container's logging driver, and the disk behind it";
             cx.add(Condition::LogLinesDropped, id, summary, advice);
         }
+        Fault::DiskThrottled { directory, iops } => {
+            let disks = cx.brokers.get(&id).and_then(|broker| Some(&broker.report.as_ref()?.disks));
+            let disk = disks.and_then(|disks| disks.get(usize::from(*directory)));
+            let summary = format!(
+                "the disk of directory {} of {} throttles writes at about {iops} operations per second",
+                disk.map_or("", |disk| &disk.path).escape_debug(),
+                cx.broker(id)
+            );
+            let advice = format!("set `log.disk_iops = {iops}` and restart the broker");
+            cx.add(Condition::DiskThrottled, format!("{id}/{directory}"), summary, &advice);
+        }
         Fault::OpenFilesScarce { files, files_max } => {
             let summary = format!(
                 "{} has {files} files open, and its limit leaves {files_max} for them",

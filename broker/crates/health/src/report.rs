@@ -246,6 +246,12 @@ pub enum Fault {
     LogLinesDropped {
         lines: u64,
     },
+    /// The disk of this data directory throttles writes at about `iops` operations per second, although neither the
+    /// configuration nor the cgroup says so.
+    DiskThrottled {
+        directory: u16,
+        iops: u32,
+    },
 }
 
 /// Why the transactions of an account stay in a lane's table.
@@ -383,6 +389,7 @@ variants!(Fault {
     42 => AuditDropped { dropped, unstored },
     43 => OpenFilesScarce { files, files_max },
     47 => LogLinesDropped { lines },
+    48 => DiskThrottled { directory, iops },
     50 => TransactionOverdue { producer, topic, index },
     52 => TransactionsCrowd { lane, account, topic, cause },
     53 => ProducersOfAccountEvicted { lane, account },

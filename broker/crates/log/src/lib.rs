@@ -5,7 +5,8 @@
 //! append ─► open write group ─► write ─► fsync ─► durable ─► committed ─► served to consumers
 //!                                                       (replicated lane: by a quorum)
 //! ```
-//! The open write group accumulates entries that will be written together. An entry is committed once a quorum has
+//! The open write group accumulates entries that will be written together. Small entries become durable earlier, in a redo
+//! journal that the shard's lanes share, and are *stored* once their write group is durable in its segment too. An entry is committed once a quorum has
 //! fsynced it.
 //!
 //! On disk the log is a series of segment files. Writes go to the last one, the active segment. All older segments are
@@ -16,7 +17,8 @@
 //!
 //! Invariants:
 //! - An fsync covers only the writes whose completion was reported before the fsync was issued.
-//! - Durable blocks of a segment are never overwritten, except by `repair`, which restores damaged entries.
+//! - Durable blocks of a segment are never overwritten, except by `repair` and by a journal replay, which
+//!   restore missing entries.
 //! - Record contents are never mistaken for an entry or a write group, regardless of any damage around them.
 //! - Startup never continues an old segment. It always begins a new one.
 //!
@@ -32,6 +34,7 @@
 //! | `compact` | finds superseded records |
 //! | `retention` | finds expired records |
 //! | `repair` | finds corrupt entries, and replaces them with another replica's |
+//! | `redo` | the journal that makes small appends to all lanes of a shard durable together, and its replay |
 //! | `recover` | restores the state from the files |
 //! | `disk_copy` | copies the log to another disk |
 //! | `read` | reads from memory, the disk and the bucket |
@@ -50,6 +53,7 @@ pub mod format;
 mod housekeeping;
 mod read;
 mod recover;
+mod redo;
 mod repair;
 mod retention;
 mod state;
@@ -74,6 +78,9 @@ use read::{BucketReads, Reads};
 pub use read::{ColdFetch, ColdPartition, ReadFailure, TimestampFilter};
 use recover::Recovery;
 pub use recover::scan::{Item, ScannedWriteGroup, SegmentScanner};
+pub use redo::{
+    JournalConfig, JournalCounters, RedoJournal, ReplayConfig, ReplayError, ReplayReport, replay,
+};
 use repair::damage::Damage;
 use retention::Retainer;
 use retention::bucket::BucketExpiry;
@@ -89,13 +96,14 @@ pub use step::{
     FlushMethod, Io, LaneRead, LoadId, Located, LogConfig, LogCounters, LogEvent, LogFailure,
     LogSettings, LogSpace, Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, OpIds,
     PartitionBounds, PartitionBytes, ProducerInfo, Read, ReadId, RecoveryReport, RepairRequest,
-    Replayed, Requester, Retention, Thinning, Tiering,
+    Replayed, Requester, Retention, Thinning, Tiering, WriteTimes,
 };
 use step::{Common, Lifecycle, Ticks};
 use store::manifest::ManifestFile;
 use store::segments::Segments;
 pub use tier::{CutProgress, LaneRestore, RestoreTarget, RestoredFile, TierStatus, UploadFailure};
 use tier::{Uploader, UsageCount};
+pub use wiring::Logs;
 use write::last_segment::LastSegment;
 use write::refused::RefusedAppends;
 use write::writer::Writer;

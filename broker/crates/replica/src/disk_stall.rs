@@ -29,34 +29,34 @@ impl IdleTicks {
 pub struct DiskStall {
     /// Durable LSN of the leader's log at the last tick.
     durable: Lsn,
-    /// The disk request that appends were waiting for at the last tick. The request is for a new segment.
-    awaited_segment: Option<OpId>,
+    /// The disk request that appends were waiting for at the last tick.
+    awaited_request: Option<OpId>,
     idle_ticks: IdleTicks,
     /// Whether this disk is stalled while a follower's is not, so that another replica should lead.
     pub is_detected: bool,
 }
 
 impl DiskStall {
-    /// `durable` and `end` refer to the leader's log. If appends are waiting for a new segment, `awaited_segment` is
-    /// the disk request for that segment. No entries are written during that wait, so comparing `durable` with `end`
+    /// `durable` and `end` refer to the leader's log. If appends are waiting for a new segment or a write-back,
+    /// `awaited_request` is that disk request. No entries are written during that wait, so comparing `durable` with `end`
     /// would not reveal the stall.
     pub fn on_tick<'a>(
         &mut self,
         durable: Lsn,
         end: Lsn,
-        awaited_segment: Option<OpId>,
+        awaited_request: Option<OpId>,
         mut voting_followers: impl Iterator<Item = &'a Progress>,
     ) {
-        let is_segment_late = awaited_segment.is_some() && awaited_segment == self.awaited_segment;
-        let is_idle = durable == self.durable && (durable < end || is_segment_late);
+        let is_request_late = awaited_request.is_some() && awaited_request == self.awaited_request;
+        let is_idle = durable == self.durable && (durable < end || is_request_late);
         self.idle_ticks.on_tick(is_idle);
         self.durable = durable;
-        self.awaited_segment = awaited_segment;
+        self.awaited_request = awaited_request;
         // Entries are sent when their write group is submitted to the disk, so a stalled disk also holds back the
         // followers. A follower that has fsynced everything sent to it therefore counts as ahead.
         let waits_for_entries = |follower: &Progress| {
             let has_more_to_send =
-                follower.sent < end || is_segment_late && !follower.disk.is_full();
+                follower.sent < end || is_request_late && !follower.disk.is_full();
             follower.durable >= durable && follower.durable == follower.sent && has_more_to_send
         };
         let is_ahead = |follower: &Progress| {

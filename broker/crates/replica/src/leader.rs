@@ -273,10 +273,10 @@ impl Leader {
     }
 
     /// Called on each tick to check for a stalled disk. `durable` and `end` refer to this leader's log. For
-    /// `awaited_segment`, see `DiskStall::on_tick`.
-    pub fn detect_disk_stall(&mut self, durable: Lsn, end: Lsn, awaited_segment: Option<OpId>) {
+    /// `awaited_request`, see `DiskStall::on_tick`.
+    pub fn detect_disk_stall(&mut self, durable: Lsn, end: Lsn, awaited_request: Option<OpId>) {
         let voting_followers = self.followers.iter().filter(|follower| !follower.is_learner);
-        self.disk_stall.on_tick(durable, end, awaited_segment, voting_followers);
+        self.disk_stall.on_tick(durable, end, awaited_request, voting_followers);
     }
 
     /// Whether this leader's disk is stalled while a follower's is not, so that another replica should lead.

@@ -19,8 +19,8 @@ use crate::buffer::{HeapBuffer, ReadKind, WriteKind};
 use crate::reactor::in_glommio;
 use crate::{IoBackend, Reactor, ReadBytes, WriteBytes, backend, io_error, spawn_blocking};
 
-/// The largest write that goes to the reactor's ring. Such a write is either a small write group or the zero-fill ahead
-/// of one. Larger writes gain more from glommio's registered buffers.
+/// The largest write that goes to the reactor's ring. Such a write is a journal write or a small write group.
+/// Larger writes gain more from glommio's registered buffers.
 pub const RING_WRITE_BYTES_MAX: usize = 128 << 10;
 
 /// How a file is opened. The default opens an existing file.

@@ -128,6 +128,13 @@ impl Shard {
         self.state.lanes().iter().map(|lane| (lane.id(), lane.log().counters()))
     }
 
+    /// The data directory whose redo journals could not be replayed, and the reason. Only shard 0 replays.
+    pub fn replay_error(
+        &self,
+    ) -> Option<&(corelog_base::io::disk::DirectoryId, corelog_log::ReplayError)> {
+        self.state.lanes().journals().replay_error()
+    }
+
     /// The log settings of each lane that has a replica here.
     pub fn log_configs(&self) -> impl Iterator<Item = &corelog_log::LogConfig> {
         self.state.lanes().iter().map(|lane| lane.log().config())

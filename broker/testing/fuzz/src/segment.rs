@@ -1,8 +1,9 @@
 //! Fuzzes recovery from damaged lane files. Recovery must terminate, the log must not serve invalid data, and a second
 //! recovery must have the same result.
 //!
-//! The input modifies a directory that a log has written. Its first byte selects whether checksums are corrected
-//! afterwards. Accidental corruption would never do that, but it lets the fuzzer get past the checks.
+//! The input modifies a directory that a log has written. Its first byte selects whether that directory has a redo
+//! journal, and whether checksums are corrected afterwards. Accidental corruption would never do that, but it lets the
+//! fuzzer get past the checks.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use corelog_sim::sweep::cow::CowImage;
 use corelog_sim::sweep::life::Life;
 use corelog_sim::sweep::rig::small_config;
 use corelog_sim::sweep::survey::Surveyor;
+use corelog_sim::sweep::workloads::crashed_with_journal;
 
 use crate::protocol::{declared_body_len, repair_entries};
 use crate::tape::{Script, Tape};
@@ -22,20 +24,24 @@ use crate::tape::{Script, Tape};
 const BLOCK: usize = 4096;
 const CHANGES_MAX: usize = 16;
 
-/// A directory with sealed segments, footers, an active segment and a prepared one.
+/// A directory that a log has written.
 struct Base {
     image: Image,
     surveyor: Surveyor,
 }
 
-fn base() -> Rc<Base> {
+fn base(has_journal: bool) -> Rc<Base> {
     thread_local! {
-        static BASE: Rc<Base> = Rc::new(build().expect("an honest life of a log"));
+        static BASES: [Rc<Base>; 2] = [segments(), crashed_with_journal(7)].map(|life| {
+            let life = life.expect("an honest life of a log");
+            Rc::new(Base { image: life.rig.disk.settled(), surveyor: life.end("fuzz").surveyor })
+        });
     }
-    BASE.with(Rc::clone)
+    BASES.with(|bases| Rc::clone(&bases[usize::from(has_journal)]))
 }
 
-fn build() -> Result<Base, String> {
+/// Writes sealed segments with footers, an active segment and a prepared one.
+fn segments() -> Result<Life, String> {
     let ids = [PartitionId(21), PartitionId(22)];
     let partitions = ids.map(|id| (id, Retention::default())).to_vec();
     let mut life = Life::begin(small_config(), partitions, 7).recovered()?;
@@ -51,15 +57,14 @@ fn build() -> Result<Base, String> {
     }
     life.append_patiently(ids[0], 1, 100)?;
     life.idle()?;
-    let image = life.rig.disk.settled();
-    Ok(Base { image, surveyor: life.end("fuzz").surveyor })
+    Ok(life)
 }
 
 /// Runs one input.
 pub fn run(input: &[u8]) {
-    let base = base();
     let mut tape = Tape::new(input);
-    let is_repaired = tape.u8() & 1 == 1;
+    let options = tape.u8();
+    let (is_repaired, base) = (options & 1 != 0, base(options & 2 != 0));
     let mut image = base.image.clone();
     for _ in 0..CHANGES_MAX {
         if tape.is_over() {
@@ -125,7 +130,7 @@ fn overwrite(target: &mut [u8], at: usize, bytes: &[u8]) {
     target[..len].copy_from_slice(&bytes[..len]);
 }
 
-/// Corrects the checksums of headers, write groups, entries and the footer.
+/// Corrects the checksums of headers, write groups, entries, the footer and journal tables.
 fn repair_segment(bytes: &mut [u8]) {
     for block in 0..bytes.len() / BLOCK {
         let rest = &mut bytes[block * BLOCK..];
@@ -134,6 +139,8 @@ fn repair_segment(bytes: &mut [u8]) {
             rest[124..128].copy_from_slice(&crc.to_le_bytes());
         } else if rest.starts_with(b"CRLC") {
             repair_commit(rest);
+        } else if rest.starts_with(b"CRLR") {
+            repair_journal_table(rest);
         }
     }
     let Some(at) = bytes.len().checked_sub(64) else { return };
@@ -153,6 +160,14 @@ fn repair_segment(bytes: &mut [u8]) {
     }
 }
 
+fn repair_journal_table(rest: &mut [u8]) {
+    let rows = u32::from_le_bytes([rest[44], rest[45], rest[46], rest[47]]) as usize;
+    let Some(table) = rest.get_mut(..48 + rows * 84) else { return };
+    table[48..].chunks_exact_mut(84).for_each(|row| repair_commit_header(&mut row[20..]));
+    let crc = crc32c(&table[8..]);
+    table[4..8].copy_from_slice(&crc.to_le_bytes());
+}
+
 fn repair_commit(rest: &mut [u8]) {
     let length = u32::from_le_bytes([rest[32], rest[33], rest[34], rest[35]]) as usize;
     let end = length.clamp(64, rest.len());
@@ -168,6 +183,10 @@ fn repair_commit(rest: &mut [u8]) {
         at = at.saturating_add(64 + body.next_multiple_of(8));
     }
     rest[56..60].copy_from_slice(&digest.value().to_le_bytes());
+    repair_commit_header(rest);
+}
+
+fn repair_commit_header(rest: &mut [u8]) {
     let mut crc = Crc::new();
     crc.update(&rest[..4]);
     crc.update(&rest[8..64]);
@@ -188,6 +207,10 @@ pub fn seeds() -> Vec<Vec<u8>> {
         seeds.push(start(repaired, 3, 0, 8192).numbers(&[1, 3]).0);
         seeds.push(start(repaired, 4, 0, 8192 + 48).u64(1 << 61).0);
         seeds.push(start(repaired, 5, 1, 20_000).0);
+    }
+    // The journal is the last file. Each of its blocks begins with a table.
+    for (block, field) in (0..16).zip([16, 24, 32, 40, 56, 64, 92, 100].into_iter().cycle()) {
+        seeds.push(start(2 + block as u8 % 2, 4, 6, block * 4096 + field).u64(1 << 13).0);
     }
     seeds
 }

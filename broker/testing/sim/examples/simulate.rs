@@ -317,6 +317,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::CLIENT,
         KAFKA_BUGS,
         Bug::REPLICA,
+        Bug::FORGER,
         Bug::OTHERS,
     ];
     lists.into_iter().flatten().copied()
@@ -512,7 +513,7 @@ fn planted(options: &Options) -> ExitCode {
         _ if options.growth => Bug::GROWTH,
         _ if options.healing => Bug::HEALING,
         _ if options.pools => Bug::POOLS,
-        _ if options.forger => &[Bug::ValueTakenForWriteGroup],
+        _ if options.forger => Bug::FORGER,
         _ if options.deadlines => &[Bug::ExpiredRecordSent],
         _ if options.secure => Bug::ACCESS,
         _ if options.kafka && options.queues => Bug::SHARE_GROUPS,

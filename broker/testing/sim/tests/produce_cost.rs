@@ -12,6 +12,7 @@ use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest};
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Now, Wall};
+use corelog_base::limits::JOURNAL_BYTES_MAX;
 use corelog_protocol::Durability;
 use corelog_protocol::access::{
     Operation, Pattern, Principal, Quota, QuotaKind, ResourceKind, Rule,
@@ -129,6 +130,7 @@ impl Rig {
         let mut config = ShardConfig::new(ShardId(0), 1, ClusterId(1), Incarnation(1));
         config.security = security;
         config.log.segment_bytes = 64 << 20;
+        config.journal_bytes = Some(JOURNAL_BYTES_MAX);
         // A small tail cache fills quickly, after which its buffers are reused.
         config.memory_bytes = 16 << 20;
         let mut pool = Pool::default();
@@ -292,9 +294,8 @@ fn measure(level: Durability, connections: u32, in_flight: usize, warm: u64, rou
 #[test]
 fn produce_does_not_allocate_in_steady_state() {
     for level in [Durability::QuorumDurable, Durability::LeaderMemory, Durability::None] {
-        // Lingering batches share their write groups, so it takes more of them to fill the tail cache.
-        let warm = if level == Durability::QuorumDurable { 7_500 } else { 30_000 };
-        measure(level, 1, 1, warm, 4 * warm / 3);
+        // Small batches share their write groups, so it takes many of them to fill the tail cache.
+        measure(level, 1, 1, 30_000, 40_000);
         measure(level, 16, 16, 200, 200);
         measure(level, 200, 4, 60, 60);
     }
@@ -338,8 +339,8 @@ fn quotas_of_a_batch_do_not_allocate() {
 }
 
 fn assert_user_produces_without_allocation(quotas: &[AccessEdit]) {
-    // The warm-up gets past the initial small segments. A segment roll makes about forty allocations.
-    const BATCHES: u64 = 7_500;
+    // The warm-up fills the tail cache. A segment roll makes about forty allocations.
+    const BATCHES: u64 = 30_000;
     let mut rig = Rig::with(Some(security()));
     let superuser = rig.connect_with(0, Transport::ClusterKey(KeyHolder::Superuser));
     let principal = Principal::certificate("CN=shop").unwrap();

@@ -3,7 +3,7 @@
 //! New and freed slots are both filled with garbage, so padding that was not zeroed, or a read after the last release,
 //! shows up as wrong bytes. A stale generation, an extra release, or a write to an in-flight slot causes a panic.
 
-use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
+use corelog_base::io::memory::{LentRange, Memory, Piece, Slot, slot_bytes};
 use corelog_base::io::random::Random;
 
 #[derive(Debug)]
@@ -13,8 +13,7 @@ struct Buffer {
     read_end: Option<usize>,
     generation: u32,
     references: u32,
-    /// Number of writes and sends in flight, during which the bytes must not change.
-    pins: u32,
+    pins: LentRange,
 }
 
 impl Buffer {
@@ -61,13 +60,16 @@ impl SimMemory {
 
     /// Forbids changes to the slot's bytes until [`SimMemory::unpin`].
     pub fn pin(&mut self, slot: Slot) {
-        self.buffer_mut(slot).pins += 1;
+        self.pin_piece(Piece::new(slot, 0, self.capacity(slot)));
+    }
+
+    /// Like [`SimMemory::pin`], for the bytes of one send.
+    pub fn pin_piece(&mut self, piece: Piece) {
+        self.buffer_mut(piece.slot).pins.lend(piece);
     }
 
     pub fn unpin(&mut self, slot: Slot) {
-        let buffer = self.buffer_mut(slot);
-        assert!(buffer.pins > 0, "{slot:?} is not in flight");
-        buffer.pins -= 1;
+        self.buffer_mut(slot).pins.give_back();
     }
 
     /// Writes bytes from a device or a connection into a slot, even if the slot has other references.
@@ -83,11 +85,14 @@ impl SimMemory {
 
     /// Returns every slot that has a reference other than those of in-flight writes and sends, in index order.
     pub fn leaks(&self) -> Vec<Leak> {
-        let held =
-            self.buffers.iter().enumerate().filter(|(_, buffer)| buffer.references > buffer.pins);
+        let held = self
+            .buffers
+            .iter()
+            .enumerate()
+            .filter(|(_, buffer)| buffer.references > buffer.pins.loans());
         held.map(|(index, buffer)| Leak {
             slot: Slot { index: index as u32, generation: buffer.generation },
-            references: buffer.references - buffer.pins,
+            references: buffer.references - buffer.pins.loans(),
             bytes: buffer.bytes.len(),
         })
         .collect()
@@ -165,7 +170,7 @@ impl Memory for SimMemory {
             read_end: None,
             generation: 1,
             references: 1,
-            pins: 0,
+            pins: LentRange::default(),
         });
         Slot { index: self.buffers.len() as u32 - 1, generation: 1 }
     }
@@ -180,17 +185,36 @@ impl Memory for SimMemory {
 
     fn bytes_mut(&mut self, slot: Slot) -> &mut [u8] {
         let buffer = self.buffer_mut(slot);
-        assert_eq!(buffer.pins, 0, "{slot:?} is written or sent at this moment");
+        assert_eq!(buffer.pins.loans(), 0, "{slot:?} is written or sent at this moment");
         buffer.writable()
     }
 
     fn pair(&mut self, source: Slot, target: Slot) -> (&[u8], &mut [u8]) {
         assert_ne!(source.index, target.index, "a slot cannot be copied onto itself");
-        assert_eq!(self.buffer(target).pins, 0, "{target:?} is written or sent at this moment");
+        assert_eq!(
+            self.buffer(target).pins.loans(),
+            0,
+            "{target:?} is written or sent at this moment"
+        );
         self.buffer(source);
         let indexes = [source.index as usize, target.index as usize];
         let [source, target] = self.buffers.get_disjoint_mut(indexes).expect("two known slots");
         (source.readable(), target.writable())
+    }
+
+    fn piece_mut(&mut self, piece: Piece) -> &mut [u8] {
+        let buffer = self.buffer_mut(piece.slot);
+        assert!(!buffer.pins.overlaps(piece), "{piece:?} is written or sent at this moment");
+        &mut buffer.writable()[piece.range()]
+    }
+
+    fn copy(&mut self, source: Piece, target: Slot, start: usize) {
+        let piece = Piece::new(target, start, source.len as usize);
+        self.piece_mut(piece);
+        self.buffer(source.slot);
+        let indexes = [source.slot.index as usize, target.index as usize];
+        let [from, to] = self.buffers.get_disjoint_mut(indexes).expect("two different slots");
+        to.bytes[piece.range()].copy_from_slice(&from.readable()[source.range()]);
     }
 
     fn retain(&mut self, slot: Slot) {
@@ -203,7 +227,7 @@ impl Memory for SimMemory {
         if buffer.references > 0 {
             return;
         }
-        assert_eq!(buffer.pins, 0, "{slot:?} was freed while it is written or sent");
+        assert_eq!(buffer.pins.loans(), 0, "{slot:?} was freed while it is written or sent");
         buffer.generation += 1;
         let bytes = buffer.bytes.len();
         // Poisoning the start is enough to trip up a late reader. Poisoning everything would double the cost.

@@ -78,14 +78,6 @@ fn slow_creation_of_files_delays_the_segment_roll() {
 }
 
 #[test]
-fn commits_behind_slow_zeros_are_blamed_on_zero_filling() {
-    let delays = Delays { zero: STALL, ..Delays::default() };
-    is_ranked_first("zero-filling", one_broker, |scene| {
-        produce_with(scene, delays, 5_000, ("bytes_fill", 2 << 20))
-    });
-}
-
-#[test]
 fn commits_behind_a_slow_rewrite_are_blamed_on_cleaning() {
     is_ranked_first("cleaning", small_segments, |scene| {
         scene.client.admin().create_topic("scrap", 1).expect("created");

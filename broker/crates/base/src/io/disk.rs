@@ -54,7 +54,7 @@ impl DiskQueue for VecDeque<(OpId, DiskRequest)> {
 /// A disk I/O request. Requests in flight may complete in any order, so a request that depends on another is submitted
 /// only after the other has completed.
 ///
-/// Positions and lengths of `Read`, `Write` and `Zero` are multiples of `BLOCK_BYTES`. `Write` owns one reference to
+/// Positions and lengths of `Read` and `Write` are multiples of `BLOCK_BYTES`. `Write` owns one reference to
 /// its slot, and that reference is released on completion. `Read` fills a slot that the shard keeps.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiskRequest {
@@ -71,9 +71,6 @@ pub enum DiskRequest {
     Read { file: FileId, position: u64, slot: Slot, len: u32 },
     /// Writes the first `len` bytes of the slot at `position`.
     Write { file: FileId, position: u64, slot: Slot, len: u32 },
-    /// Writes zeros, so that later writes to this range are pure overwrites. Such writes do not have to convert
-    /// unwritten extents.
-    Zero { file: FileId, position: u64, len: u32 },
     /// `fdatasync`. Covers the writes whose completion was reported before this request was submitted.
     Flush { file: FileId },
     /// Makes the creations, renames and removals in a folder durable.

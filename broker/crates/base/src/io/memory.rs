@@ -35,6 +35,42 @@ impl Piece {
     }
 }
 
+/// The part of a slot that in-flight writes and sends are reading, and that therefore must not change.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct LentRange {
+    loans: u32,
+    /// The smallest range that covers all loans since the count was last zero.
+    start: u32,
+    end: u32,
+}
+
+impl LentRange {
+    #[inline]
+    pub fn lend(&mut self, piece: Piece) {
+        let (start, end) = (piece.start, piece.start + piece.len);
+        (self.start, self.end) = match self.loans {
+            0 => (start, end),
+            _ => (self.start.min(start), self.end.max(end)),
+        };
+        self.loans += 1;
+    }
+
+    #[inline]
+    pub fn give_back(&mut self) {
+        self.loans = self.loans.checked_sub(1).expect("the slot is lent");
+    }
+
+    #[inline]
+    pub fn loans(self) -> u32 {
+        self.loans
+    }
+
+    #[inline]
+    pub fn overlaps(self, piece: Piece) -> bool {
+        self.loans > 0 && piece.start < self.end && self.start < piece.start + piece.len
+    }
+}
+
 /// The pool as a state machine sees it. The driver implements it with DMA buffers, and the simulator implements it with
 /// plain vectors.
 pub trait Memory {
@@ -55,6 +91,21 @@ pub trait Memory {
 
     /// Borrows one slot for reading and another for writing, to copy between them directly. The two must differ.
     fn pair(&mut self, source: Slot, target: Slot) -> (&[u8], &mut [u8]);
+
+    /// Borrows one range of a slot for writing. Unlike [`Self::bytes_mut`], this is allowed while other parts of the slot
+    /// are being sent, so a buffer can keep growing after its beginning was handed to readers.
+    ///
+    /// # Panics
+    /// If a write of the slot is in flight, or if the range is neither before nor after all ranges that are being sent.
+    fn piece_mut(&mut self, piece: Piece) -> &mut [u8] {
+        &mut self.bytes_mut(piece.slot)[piece.range()]
+    }
+
+    /// Copies `source` to position `start` in another slot, under the same conditions as [`Self::piece_mut`].
+    fn copy(&mut self, source: Piece, target: Slot, start: usize) {
+        let (from, to) = self.pair(source.slot, target);
+        to[start..][..source.len as usize].copy_from_slice(&from[source.range()]);
+    }
 
     /// Adds a reference.
     fn retain(&mut self, slot: Slot);

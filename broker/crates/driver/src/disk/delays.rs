@@ -32,9 +32,8 @@ pub struct Delays {
     pub write: Duration,
     pub flush: Duration,
     pub create: Duration,
-    /// The delay for a read. Reads and zeroing occupy the device, so writes have to wait for them.
+    /// The delay for a read. Reads occupy the device, so writes have to wait for them.
     pub read: Duration,
-    pub zero: Duration,
 }
 
 /// Panics unless this build applies delays, so that a test cannot silently run without its injected fault.
@@ -56,7 +55,6 @@ pub async fn before(request: &DiskRequest) {
     let occupied = || OCCUPIED_UNTIL.get().map_or(Duration::ZERO, |until| until - Instant::now());
     let delay = match request {
         DiskRequest::Read { .. } => occupy(delays.read),
-        DiskRequest::Zero { .. } => occupy(delays.zero),
         DiskRequest::Create { .. } => delays.create,
         DiskRequest::Write { .. } => delays.write + occupied(),
         DiskRequest::Flush { .. } => delays.flush,

@@ -30,6 +30,7 @@ use std::io::{
 };
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
 
 use corelog_base::io::disk::DirectoryId;
@@ -39,13 +40,18 @@ use corelog_protocol::message::DISKS_MAX;
 use super::directories::Directories;
 use crate::process::start_error::StartError;
 
-/// The data directory format version. Any other version is rejected.
-pub const FORMAT: u32 = 6;
+/// The format of a data directory that has never had a redo journal. Release 0.5.0 can still use such a directory.
+const FORMAT_WITHOUT_JOURNAL: u32 = 6;
+/// The newest data directory format. Any other than these two is rejected.
+pub const FORMAT: u32 = 7;
+
+/// Serializes the updates of identity files: a shard may raise a directory's format while the age is being increased.
+static OVERWRITING: Mutex<()> = Mutex::new(());
 
 pub const FILE: &str = "corelog.meta";
 
 /// The folders of a data directory.
-pub const FOLDERS: [&str; 3] = ["lanes", MANIFESTS, "votes"];
+pub const FOLDERS: [&str; 4] = ["lanes", MANIFESTS, "votes", corelog_log::format::name::JOURNALS];
 /// This folder is created before the identity, so a directory that has an identity but lacks this folder has lost data.
 pub const MANIFESTS: &str = "manifests";
 
@@ -160,10 +166,10 @@ enum Unreadable {
 }
 
 impl Identity {
-    fn encode(&self, stamp: Stamp) -> [u8; BLOCK_BYTES] {
+    fn encode(&self, stamp: Stamp, format: u32) -> [u8; BLOCK_BYTES] {
         let mut block = [0; BLOCK_BYTES];
         block[..8].copy_from_slice(MAGIC);
-        block[8..12].copy_from_slice(&FORMAT.to_le_bytes());
+        block[8..12].copy_from_slice(&format.to_le_bytes());
         block[16..32].copy_from_slice(&self.cluster.0.to_le_bytes());
         block[32..48].copy_from_slice(&self.broker.to_le_bytes());
         block[48..56].copy_from_slice(&self.incarnation.0.to_le_bytes());
@@ -195,7 +201,7 @@ impl Identity {
             return Err(Unreadable::Damaged);
         }
         let format = u32::from_le_bytes(at(block, 8));
-        if format != FORMAT {
+        if !(FORMAT_WITHOUT_JOURNAL..=FORMAT).contains(&format) {
             return Err(Unreadable::Format(format));
         }
         let stored = Stamp {
@@ -232,6 +238,11 @@ fn read_copy(file: &File, at: u64) -> Result<Identity, Unreadable> {
     Identity::decode(&block, Stamp::of(file).map_err(|_| Unreadable::Damaged)?)
 }
 
+fn newest_copy(file: &File) -> Option<Identity> {
+    let sound = COPIES.into_iter().filter_map(|at| read_copy(file, at).ok());
+    sound.max_by_key(|identity| (identity.generation, identity.age))
+}
+
 /// Reads the identity of a directory, or returns `None` if it has none.
 pub fn read(directory: &Path) -> Result<Option<Identity>, StartError> {
     let file = match File::open(directory.join(FILE)) {
@@ -241,13 +252,11 @@ pub fn read(directory: &Path) -> Result<Option<Identity>, StartError> {
             return Err(StartError::directory(directory, "read the identity of", error));
         }
     };
-    let copies = COPIES.map(|at| read_copy(&file, at));
-    let sound = copies.iter().filter_map(|copy| copy.as_ref().ok());
-    if let Some(newest) = sound.max_by_key(|identity| (identity.generation, identity.age)) {
-        return Ok(Some(*newest));
+    if let Some(newest) = newest_copy(&file) {
+        return Ok(Some(newest));
     }
-    let other = copies.iter().find_map(|copy| match copy {
-        Err(Unreadable::Format(found)) => Some(*found),
+    let other = COPIES.into_iter().find_map(|at| match read_copy(&file, at) {
+        Err(Unreadable::Format(found)) => Some(found),
         _ => None,
     });
     Err(match other {
@@ -266,14 +275,17 @@ pub fn write(
 ) -> Result<(), StartError> {
     let outcome = (|| -> io::Result<()> {
         if known.is_some() {
-            return write_over(directory, identity);
+            let _guard = OVERWRITING.lock().unwrap_or_else(PoisonError::into_inner);
+            let file = open_to_overwrite(directory)?;
+            let formats = COPIES.into_iter().filter_map(|at| format_of_copy(&file, at));
+            return write_over(&file, identity, formats.max().unwrap_or(FORMAT));
         }
         make_private_folder(&directory.join(MANIFESTS))?;
         File::open(directory)?.sync_all()?;
         let new = directory.join("corelog.meta.new");
         let mut file =
             File::options().write(true).create(true).truncate(true).mode(FILE_MODE).open(&new)?;
-        let block = identity.encode(Stamp::of(&file)?);
+        let block = identity.encode(Stamp::of(&file)?, FORMAT_WITHOUT_JOURNAL);
         file.write_all(&block)?;
         file.write_all(&block)?;
         file.sync_all()?;
@@ -293,13 +305,35 @@ pub fn make_private_folder(path: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path)
 }
 
+/// Makes releases that know no redo journal refuse this directory. The change is durable when this function returns.
+pub fn raise_format(directory: &Path) -> io::Result<()> {
+    let _guard = OVERWRITING.lock().unwrap_or_else(PoisonError::into_inner);
+    let file = open_to_overwrite(directory)?;
+    if COPIES.iter().all(|at| format_of_copy(&file, *at) == Some(FORMAT)) {
+        // An earlier process may have been killed before its fsync.
+        return file.sync_all();
+    }
+    let identity = newest_copy(&file).ok_or(io::ErrorKind::InvalidData)?;
+    write_over(&file, &identity, FORMAT)
+}
+
+fn open_to_overwrite(directory: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).open(directory.join(FILE))
+}
+
+/// The format of one of the two copies, if that copy is valid.
+fn format_of_copy(file: &File, at: u64) -> Option<u32> {
+    let mut format = [0; 4];
+    read_copy(file, at).ok().and(file.read_exact_at(&mut format, at + 8).ok())?;
+    Some(u32::from_le_bytes(format))
+}
+
 /// Overwrites the two copies one after the other. A damaged copy is written first, so that one copy is valid at all
 /// times.
-fn write_over(directory: &Path, identity: &Identity) -> io::Result<()> {
-    let file = File::options().read(true).write(true).open(directory.join(FILE))?;
+fn write_over(file: &File, identity: &Identity, format: u32) -> io::Result<()> {
     let [first, second] = COPIES;
-    let block = identity.encode(Stamp::of(&file)?);
-    let is_sound = read_copy(&file, first).is_ok();
+    let block = identity.encode(Stamp::of(file)?, format);
+    let is_sound = read_copy(file, first).is_ok();
     for at in if is_sound { [second, first] } else { [first, second] } {
         file.write_all_at(&block, at)?;
         file.sync_all()?;
@@ -357,7 +391,7 @@ mod tests {
 
     #[test]
     fn checksum_detects_every_single_bit_flip() {
-        let block = SAMPLE.encode(STAMP);
+        let block = SAMPLE.encode(STAMP, FORMAT);
         for bit in 0..BLOCK_BYTES * 8 {
             let mut flipped = block;
             flipped[bit / 8] ^= 1 << (bit % 8);
@@ -374,10 +408,10 @@ mod tests {
 
     #[test]
     fn identity_round_trips_and_other_formats_are_refused() {
-        assert_eq!(Identity::decode(&SAMPLE.encode(STAMP), STAMP), Ok(SAMPLE));
+        assert_eq!(Identity::decode(&SAMPLE.encode(STAMP, FORMAT), STAMP), Ok(SAMPLE));
         let root = tempfile::tempdir().expect("a folder");
-        let mut block = SAMPLE.encode(STAMP);
-        for format in [FORMAT - 1, FORMAT + 1] {
+        let mut block = SAMPLE.encode(STAMP, FORMAT);
+        for format in [FORMAT_WITHOUT_JOURNAL - 1, FORMAT + 1] {
             block[8..12].copy_from_slice(&format.to_le_bytes());
             block[12..16].fill(0);
             let crc = crc32c::crc32c(&block);

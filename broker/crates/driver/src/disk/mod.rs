@@ -4,14 +4,18 @@
 //! startup. `inspect` and `recover` work on a stopped broker's files, and `restore` creates those files from a bucket.
 
 pub(crate) mod delays;
+pub(crate) mod devices;
 pub(crate) mod directories;
 pub(crate) mod file_watch;
 pub(crate) mod identity;
 pub(crate) mod inspect;
+pub(crate) mod iops;
+pub(crate) mod offline;
 pub(crate) mod pacing;
 pub(crate) mod reclaim;
 pub(crate) mod recover;
 pub(crate) mod requests;
 pub(crate) mod restore;
 pub(crate) mod space;
+pub(crate) mod throttling;
 pub(crate) mod workers;

@@ -1,4 +1,4 @@
-//! Throttles reads and bulk writes, so that the device is free for the write groups of all shards.
+//! Paces reads and bulk writes, so that the device is free for the write groups of all shards.
 //!
 //! A device serves its queue roughly in order. Fifty lagging consumers can request 32 MiB at once, and an fsync queued
 //! after those reads would wait for tens of milliseconds. All shards on a device therefore share two budgets of bytes
@@ -7,7 +7,7 @@
 //! | budget | counts | is enforced while any shard |
 //! | --- | --- | --- |
 //! | reads | consumers, followers that are catching up, uploads, the cleaner, the scrub | fsyncs on this device |
-//! | bulk writes | large write groups, the cleaner, copies between disks | appends small write groups to this device |
+//! | bulk writes | large write groups, the cleaner, copies between disks | writes a redo journal on this device |
 //!
 //! Nothing starves, because a shard may always have one request in flight for each budget, and because it serves its
 //! files round-robin. A shard thus never waits for another shard and needs no messages from other shards. A shard
@@ -15,18 +15,17 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
-use corelog_base::io::disk::{DirectoryId, DiskRequest, FileId, OpId};
+use corelog_base::io::disk::{DirectoryId, DiskPath, DiskRequest, FileId, OpId};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_runtime::{DISK_CALLS_MAX, RING_WRITE_BYTES_MAX};
 
-use super::directories::Directories;
+use super::devices::{Device, Devices, is_in_journal_folder};
 
-/// The most throttled requests that a shard may have in flight. The other workers stay free for small write groups and
+/// The most paced requests that a shard may have in flight. The other workers stay free for small write groups and
 /// fsyncs.
 const REQUESTS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
 /// The number of bytes that may be in flight while a budget is enforced. This is about half a millisecond of work for
@@ -34,85 +33,102 @@ const REQUESTS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
 const BUDGET_BYTES: u64 = 512 << 10;
 /// Each read counts as at least this many bytes, because a shorter read occupies the device for about as long.
 const READ_BYTES_MIN: u32 = 32 << 10;
-/// Appends up to this size suggest a low-volume producer.
-const SMALL_WRITE_GROUP_BYTES_MAX: u32 = 16 << 10;
-/// How many consecutive small appends indicate a low-volume producer. A single one is not enough, because a bulk load
-/// also causes occasional small appends.
-const SMALL_APPENDS_MIN: u32 = 4;
-/// After each write group, another one is expected for this long.
-const WRITE_GROUPS_EXPECTED_FOR: Nanos = Nanos::from_millis(500);
-const ANNOUNCE_INTERVAL: Nanos = Nanos::from_millis(100);
+/// How many journal writes within [`ENFORCE_FOR`] indicate a low-volume producer. A single one is not enough,
+/// because a bulk load also causes occasional small appends.
+const JOURNAL_WRITES_MIN: u32 = 4;
+/// A budget is enforced for this long after the write or fsync that needs it.
+const ENFORCE_FOR: Nanos = Nanos::from_millis(500);
+const RENEW_INTERVAL: Nanos = Nanos::from_millis(100);
 
-/// The devices of a broker's data directories. Each shard gets a clone.
-#[derive(Clone, Debug)]
-pub struct Devices(BTreeMap<DirectoryId, Device>);
-
-#[derive(Clone, Debug, Default)]
-struct Device {
-    reads: Arc<Budget>,
-    bulk_writes: Arc<Budget>,
-}
-
+/// The bytes that all shards have in flight on a device, for one kind of request.
 #[derive(Debug, Default)]
-struct Budget {
+pub struct ByteBudget {
     bytes_in_flight: AtomicU64,
     /// The [`Monotonic`] time until which the budget is enforced.
     in_force_until: AtomicU64,
 }
 
-impl Devices {
-    /// Determines the device of each directory. Directories in the same file system share a device.
-    pub fn of(directories: &Directories) -> Self {
-        let mut by_number: BTreeMap<_, Device> = BTreeMap::new();
-        let devices = directories.iter().map(|(directory, path)| {
-            let number = path.metadata().ok().map(|metadata| metadata.dev());
-            (directory, by_number.entry(number).or_default().clone())
-        });
-        Self(devices.collect())
-    }
-}
-
-/// An open file's directory, together with the file's recent writes.
+/// What the pacing needs to know about an open file.
 #[derive(Clone, Debug)]
 pub struct PacedFile {
-    directory: DirectoryId,
-    /// The end of the last write. A manifest is overwritten in place, so its writes never count as appends.
-    written_end: Cell<u64>,
-    small_appends: Cell<u32>,
+    pub directory: DirectoryId,
+    is_journal: bool,
+    /// Whether the file was opened with `O_DSYNC`.
+    pub is_dsync: bool,
+    /// Whether the latest write was a bulk write. The fsync that follows is then part of the bulk load too.
+    is_bulk: Cell<bool>,
 }
 
 impl PacedFile {
-    pub fn new(directory: DirectoryId) -> Self {
-        Self { directory, written_end: Cell::new(0), small_appends: Cell::new(0) }
-    }
-
-    /// Returns true if this write continues a series of small write groups.
-    fn count_write(&self, position: u64, len: u32) -> bool {
-        let is_append = self.written_end.replace(position + u64::from(len)) == position;
-        if is_append && len <= SMALL_WRITE_GROUP_BYTES_MAX {
-            self.small_appends.update(|count| count.saturating_add(1));
-        } else {
-            self.small_appends.set(0);
+    pub fn new(path: &DiskPath, is_dsync: bool) -> Self {
+        Self {
+            directory: path.directory,
+            is_journal: is_in_journal_folder(path),
+            is_dsync,
+            is_bulk: Cell::new(false),
         }
-        self.small_appends.get() >= SMALL_APPENDS_MIN
     }
 }
 
-/// One shard's throttled requests.
+/// One shard's paced requests.
 #[derive(Debug)]
 pub struct Pacing(BTreeMap<DirectoryId, DirectoryQueues>);
 
 #[derive(Debug)]
 struct DirectoryQueues {
+    device: Arc<Device>,
     reads: Queue,
     bulk_writes: Queue,
+    journal_writes: u32,
+    journal_writes_since: Monotonic,
+    /// The journal's request in flight, and when it was submitted.
+    journal_request: Option<(OpId, Monotonic)>,
+    /// The fsyncs in flight that follow small writes.
+    small_flushes: Vec<OpId>,
+}
+
+impl DirectoryQueues {
+    fn on_small_write(&mut self, now: Monotonic, paced: &PacedFile) {
+        let is_flushed_too = paced.is_dsync && !self.device.facts.has_cheap_dsync();
+        self.device.iops.on_small_operations(now, 1 + u64::from(is_flushed_too));
+        if !paced.is_journal {
+            return;
+        }
+
+        if now >= self.journal_writes_since + ENFORCE_FOR {
+            (self.journal_writes_since, self.journal_writes) = (now, 0);
+        }
+        self.journal_writes += 1;
+        if self.journal_writes >= JOURNAL_WRITES_MIN {
+            self.bulk_writes.enforce(now);
+        }
+    }
+
+    fn on_flush(&mut self, now: Monotonic, paced: &PacedFile, op: OpId) {
+        self.reads.enforce(now);
+        let reaches_device = !paced.is_dsync && self.device.facts.has_write_cache;
+        if !paced.is_bulk.get() {
+            self.device.iops.on_small_operations(now, reaches_device.into());
+            self.small_flushes.push(op);
+        } else if reaches_device {
+            self.device.iops.on_large_operations(now, 1);
+        }
+    }
 }
 
 impl Pacing {
-    pub fn new(devices: Devices) -> Self {
-        let queues = devices.0.into_iter().map(|(directory, device)| {
-            let reads = Queue::new(device.reads);
-            (directory, DirectoryQueues { reads, bulk_writes: Queue::new(device.bulk_writes) })
+    pub fn new(devices: &Devices) -> Self {
+        let queues = devices.iter().map(|(directory, device)| {
+            let queues = DirectoryQueues {
+                device: Arc::clone(device),
+                reads: Queue::new(Arc::clone(&device.reads)),
+                bulk_writes: Queue::new(Arc::clone(&device.bulk_writes)),
+                journal_writes: 0,
+                journal_writes_since: Monotonic(0),
+                journal_request: None,
+                small_flushes: Vec::new(),
+            };
+            (directory, queues)
         });
         Self(queues.collect())
     }
@@ -136,17 +152,20 @@ impl Pacing {
                 );
                 return None;
             }
-            DiskRequest::Write { file, position, len, .. } => {
-                if paced.count_write(position, len) {
-                    queues.bulk_writes.announce_write_group(now);
-                }
-                if len as usize > RING_WRITE_BYTES_MAX {
+            DiskRequest::Write { file, len, .. } => {
+                paced.is_bulk.set(len as usize > RING_WRITE_BYTES_MAX && !paced.is_journal);
+                if paced.is_bulk.get() {
+                    queues.device.iops.on_large_write(now, len);
                     queues.bulk_writes.hold(file, Charge { op, bytes: len.into() }, request);
                     return None;
                 }
+                queues.on_small_write(now, paced);
             }
-            DiskRequest::Flush { .. } => queues.reads.announce_write_group(now),
+            DiskRequest::Flush { .. } => queues.on_flush(now, paced, op),
             _ => {}
+        }
+        if paced.is_journal {
+            queues.journal_request = Some((op, now));
         }
         Some(request)
     }
@@ -161,8 +180,22 @@ impl Pacing {
         self.queues().filter(may_start).min_by_key(|queue| queue.started.len())?.start_next()
     }
 
-    pub fn on_done(&mut self, op: OpId) {
-        self.queues().for_each(|queue| queue.on_done(op));
+    /// Called when a request completes. If it has made a small write durable and the disk's IOPS budget is used up, returns
+    /// the data directory and the time before which its next small write should not begin.
+    pub fn on_done(&mut self, now: Monotonic, op: OpId) -> Option<(DirectoryId, Monotonic)> {
+        let mut paced = None;
+        for (directory, queues) in &mut self.0 {
+            queues.reads.on_done(op);
+            queues.bulk_writes.on_done(op);
+            if let Some((_, since)) = queues.journal_request.take_if(|(own, _)| *own == op) {
+                queues.device.iops.on_journal_request_done(now - since);
+            }
+            if let Some(index) = queues.small_flushes.iter().position(|flush| *flush == op) {
+                queues.small_flushes.swap_remove(index);
+                paced = queues.device.iops.used_until(now).map(|until| (*directory, until));
+            }
+        }
+        paced
     }
 
     /// Drops the held requests.
@@ -178,12 +211,12 @@ impl Pacing {
 /// One shard's requests for one budget.
 #[derive(Debug)]
 struct Queue {
-    budget: Arc<Budget>,
+    budget: Arc<ByteBudget>,
     /// The held requests, grouped by file. Files are served round-robin, so that a reader of recent records does not
     /// wait for all readers of old records.
     held: VecDeque<HeldRequests>,
     started: Vec<Charge>,
-    next_announcement: Monotonic,
+    renew_at: Monotonic,
 }
 
 /// The requests for one file, oldest first. Never empty.
@@ -200,15 +233,15 @@ struct Charge {
 }
 
 impl Queue {
-    fn new(budget: Arc<Budget>) -> Self {
-        Self { budget, held: VecDeque::new(), started: Vec::new(), next_announcement: Monotonic(0) }
+    fn new(budget: Arc<ByteBudget>) -> Self {
+        Self { budget, held: VecDeque::new(), started: Vec::new(), renew_at: Monotonic(0) }
     }
 
     /// Starts enforcing the budget on all shards.
-    fn announce_write_group(&mut self, now: Monotonic) {
-        if now >= self.next_announcement {
-            self.next_announcement = now + ANNOUNCE_INTERVAL;
-            self.budget.in_force_until.fetch_max((now + WRITE_GROUPS_EXPECTED_FOR).0, Relaxed);
+    fn enforce(&mut self, now: Monotonic) {
+        if now >= self.renew_at {
+            self.renew_at = now + RENEW_INTERVAL;
+            self.budget.in_force_until.fetch_max((now + ENFORCE_FOR).0, Relaxed);
         }
     }
 
@@ -249,8 +282,11 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use corelog_base::io::memory::Slot;
+    use corelog_log::format::name;
+    use corelog_tuning::BlockDevice;
 
     use super::*;
+    use crate::config::FlushMethod;
 
     const NOW: Monotonic = Monotonic(1);
     const SLOT: Slot = Slot { index: 0, generation: 0 };
@@ -259,12 +295,14 @@ mod tests {
 
     /// Creates the pacing state for each shard of a broker with two devices.
     fn shards<const COUNT: usize>() -> [Pacing; COUNT] {
-        let devices = Devices([0, 1].map(|number| (DirectoryId(number), Device::default())).into());
-        [(); COUNT].map(|()| Pacing::new(devices.clone()))
+        let device =
+            |number| (DirectoryId(number), Arc::new(Device::new(BlockDevice::of(0), None)));
+        let devices = Devices::new([0, 1].map(device).into(), FlushMethod::Auto);
+        [(); COUNT].map(|()| Pacing::new(&devices))
     }
 
     fn file_on(device: u16) -> PacedFile {
-        PacedFile::new(DirectoryId(device))
+        PacedFile::new(&name::manifests(DirectoryId(device)), false)
     }
 
     fn read(file: FileId, len: u32) -> DiskRequest {
@@ -294,27 +332,28 @@ mod tests {
         assert_eq!(start_all(&mut first, NOW), 4);
         assert_eq!(start_all(&mut second, NOW), 1);
 
-        first.on_done(OpId(2));
+        first.on_done(NOW, OpId(2));
         assert_eq!(start_all(&mut first, NOW), 0);
-        first.on_done(OpId(3));
+        first.on_done(NOW, OpId(3));
         assert_eq!(start_all(&mut first, NOW), 1);
-        assert_eq!(start_all(&mut first, NOW + WRITE_GROUPS_EXPECTED_FOR), REQUESTS_MAX - 3);
+        assert_eq!(start_all(&mut first, NOW + ENFORCE_FOR), REQUESTS_MAX - 3);
     }
 
     #[test]
-    fn bulk_writes_yield_only_to_a_series_of_small_appends_on_their_device() {
-        let started_beside = |device, blocks: &[u64]| {
+    fn bulk_writes_yield_only_to_a_series_of_journal_writes_on_their_device() {
+        let started_beside = |file: PacedFile, writes| {
             let [mut quiet, mut bulk] = shards();
-            let file = file_on(device);
-            for block in blocks {
-                assert!(quiet.admit(NOW, &file, OpId(0), write(block * 4096, 4096)).is_some());
+            for _ in 0..writes {
+                assert!(quiet.admit(NOW, &file, OpId(0), write(0, 4096)).is_some());
             }
             hold_100(&mut bulk, &write(0, 256 << 10));
             start_all(&mut bulk, NOW)
         };
-        assert_eq!(started_beside(0, &[1, 2, 3, 4, 5]), 2);
-        assert_eq!(started_beside(1, &[1, 2, 3, 4, 5]), REQUESTS_MAX);
-        assert_eq!(started_beside(0, &[0, 1, 0, 1, 0, 1]), REQUESTS_MAX, "a manifest");
+        let journal_on = |device| PacedFile::new(&name::journals(DirectoryId(device)), false);
+        assert_eq!(started_beside(journal_on(0), 5), 2);
+        assert_eq!(started_beside(journal_on(0), 1), REQUESTS_MAX);
+        assert_eq!(started_beside(journal_on(1), 5), REQUESTS_MAX);
+        assert_eq!(started_beside(file_on(0), 5), REQUESTS_MAX);
     }
 
     #[test]
@@ -327,10 +366,10 @@ mod tests {
             let (op, _) = pacing.next_request(NOW).unwrap();
             assert_eq!(op, OpId(expected));
             assert!(pacing.next_request(NOW).is_none());
-            pacing.on_done(op);
+            pacing.on_done(NOW, op);
         }
 
-        assert_eq!(start_all(&mut pacing, NOW + WRITE_GROUPS_EXPECTED_FOR), REQUESTS_MAX);
+        assert_eq!(start_all(&mut pacing, NOW + ENFORCE_FOR), REQUESTS_MAX);
         pacing.admit(NOW, &file_on(0), OpId(102), write(0, 1 << 20));
         assert_eq!(pacing.next_request(NOW).unwrap().0, OpId(102));
     }

@@ -9,13 +9,13 @@ use std::task::{Context, Poll, Waker};
 use corelog_base::io::disk::{DirectoryId, DiskError, DiskPath, DiskRequest, FileId, OpId};
 use corelog_base::io::time::Monotonic;
 use corelog_base::log_limit::OncePerSecond;
-use corelog_runtime::{Buffer, DirectFile};
+use corelog_runtime::DirectFile;
 
+use super::devices::Devices;
 use super::directories::Directories;
 use super::file_watch::NamedFile;
-use super::pacing::{Devices, PacedFile, Pacing};
+use super::pacing::{PacedFile, Pacing};
 use super::reclaim::Reclaimer;
-use crate::config::FlushMethod;
 use crate::executor::clock;
 
 /// Each path check covers the recently written files plus this many others. At this rate, 10,000 files are checked
@@ -44,7 +44,7 @@ impl OpenFile {
 /// The request queue and the open files.
 pub struct Disks {
     directories: Directories,
-    pub flush: FlushMethod,
+    pub devices: Devices,
     pub files: BTreeMap<FileId, Rc<OpenFile>>,
     /// The open files that should currently be at their paths. A file is not listed while the shard is renaming or
     /// replacing it.
@@ -55,8 +55,6 @@ pub struct Disks {
     pacing: Pacing,
     idle_workers: Vec<Waker>,
     in_flight: usize,
-    /// Buffer of zeros for `DiskRequest::Zero`, allocated on first use.
-    pub zeros: Option<Buffer>,
     /// The last file or folder that could not be opened or read.
     pub unreadable: Option<PathBuf>,
     pub reclaimer: Reclaimer,
@@ -64,23 +62,17 @@ pub struct Disks {
 }
 
 impl Disks {
-    pub fn new(
-        directories: Directories,
-        devices: Devices,
-        flush: FlushMethod,
-        reclaimer: Reclaimer,
-    ) -> Self {
+    pub fn new(directories: Directories, devices: Devices, reclaimer: Reclaimer) -> Self {
         Self {
             directories,
-            flush,
             files: BTreeMap::new(),
             named: BTreeMap::new(),
             next_checked: FileId(0),
             queue: VecDeque::new(),
-            pacing: Pacing::new(devices),
+            pacing: Pacing::new(&devices),
+            devices,
             idle_workers: Vec::new(),
             in_flight: 0,
-            zeros: None,
             unreadable: None,
             reclaimer,
             failure_log: OncePerSecond::default(),
@@ -130,10 +122,12 @@ impl Disks {
         }
     }
 
-    pub fn finish_request(&mut self, now: Monotonic, op: OpId) {
+    /// Called when a request completes. Returns the result of [`Pacing::on_done`].
+    pub fn finish_request(&mut self, now: Monotonic, op: OpId) -> Option<(DirectoryId, Monotonic)> {
         self.in_flight -= 1;
-        self.pacing.on_done(op);
+        let paced = self.pacing.on_done(now, op);
         self.enqueue_paced(now);
+        paced
     }
 
     /// Logs an I/O error together with the affected file. The shard cannot do this, because it knows files only by
@@ -148,7 +142,7 @@ impl Disks {
             DiskRequest::Open { path: disk_path, .. } | DiskRequest::List { path: disk_path } => {
                 ("open", self.path(disk_path))
             }
-            DiskRequest::Write { file, .. } | DiskRequest::Zero { file, .. } => ("write", of(file)),
+            DiskRequest::Write { file, .. } => ("write", of(file)),
             DiskRequest::Flush { file } | DiskRequest::Close { file } => ("flush", of(file)),
             DiskRequest::SyncFolder { path: disk_path } => ("flush", self.path(disk_path)),
             DiskRequest::Create { path: disk_path, .. }

@@ -10,18 +10,18 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId, ListedFile};
-use corelog_base::io::memory::{Memory, Slot};
+use corelog_base::io::disk::{DiskDone, DiskError, DiskPath, DiskRequest, FileId, ListedFile};
+use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_runtime::{
-    Buffer, DISK_CALLS_MAX, DirectFile, OpenMode, SHORTAGE_PAUSE, WriteBytes, sleep, spawn,
-    spawn_blocking, yield_if_due,
+    Buffer, DISK_CALLS_MAX, DirectFile, OpenMode, SHORTAGE_PAUSE, sleep, spawn, spawn_blocking,
+    yield_if_due,
 };
 
+use super::devices::is_in_journal_folder;
 use super::identity;
 use super::pacing::PacedFile;
 use super::requests::OpenFile;
-use crate::config::FlushMethod;
 use crate::executor::core::{Core, Life};
 
 /// The largest single read or write. Longer requests are split.
@@ -69,33 +69,30 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
             let file = file_of(core, file)?;
             if file.needs_flush.get() {
                 file.direct.flush().await.map_err(disk_error)?;
-                file.needs_flush.set(core.with(|inner| inner.disks.flush) != FlushMethod::Dsync);
+                file.needs_flush.set(!file.paced.is_dsync);
             }
             Ok(DiskDone::Done)
         }
         DiskRequest::Read { file, position, slot, len } => {
             read(core, file, position, slot, len as usize).await
         }
-        DiskRequest::Zero { file, position, len } => zero(core, file, position, len as usize).await,
         DiskRequest::Open { file, path: disk_path } => {
             let path = core.with(|inner| inner.disks.path(&disk_path));
-            let direct = open(core, &path, false).await?;
+            let (direct, paced) = open(core, &disk_path, false).await?;
             let bytes = direct.size().await.map_err(disk_error)?;
-            let paced = PacedFile::new(disk_path.directory);
             insert_file(core, file, OpenFile::new(direct, path, paced));
             core.with(|inner| inner.disks.on_named(file, &disk_path, bytes));
             Ok(DiskDone::Opened { bytes })
         }
         DiskRequest::Create { file, path: disk_path, bytes } => {
             let path = core.with(|inner| inner.disks.path(&disk_path));
-            let direct = open(core, &path, true).await?;
+            let (direct, paced) = open(core, &disk_path, true).await?;
             if let Err(error) = direct.allocate(bytes).await {
                 let error = disk_error(error);
                 _ = direct.close().await;
                 blocking(move || std::fs::remove_file(path)).await?;
                 return Err(error);
             }
-            let paced = PacedFile::new(disk_path.directory);
             insert_file(core, file, OpenFile::new(direct, path, paced));
             core.with(|inner| inner.disks.on_named(file, &disk_path, bytes));
             Ok(DiskDone::Done)
@@ -121,7 +118,14 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
         }
         DiskRequest::MakeFolder { path: disk_path } => {
             let root = core.with(|inner| inner.disks.directory(disk_path.directory));
-            blocking(move || make_folder(&root, &disk_path.relative)).await?;
+            blocking(move || {
+                // An older release would ignore a journal, so it must refuse the directory from now on.
+                if is_in_journal_folder(&disk_path) {
+                    identity::raise_format(&root)?;
+                }
+                make_folder(&root, &disk_path.relative)
+            })
+            .await?;
             Ok(DiskDone::Done)
         }
         DiskRequest::SyncFolder { path: disk_path } => {
@@ -142,12 +146,16 @@ async fn carry_out(core: &Core, request: DiskRequest) -> Outcome {
     }
 }
 
-async fn open(core: &Core, path: &Path, is_new: bool) -> Result<DirectFile, DiskError> {
-    let mode = OpenMode {
-        create: is_new.then_some(identity::FILE_MODE),
-        is_dsync: core.with(|inner| inner.disks.flush) == FlushMethod::Dsync,
-    };
-    DirectFile::open(path, mode).await.map_err(disk_error)
+async fn open(
+    core: &Core,
+    disk_path: &DiskPath,
+    is_new: bool,
+) -> Result<(DirectFile, PacedFile), DiskError> {
+    let (path, is_dsync) =
+        core.with(|inner| (inner.disks.path(disk_path), inner.disks.devices.uses_dsync(disk_path)));
+    let mode = OpenMode { create: is_new.then_some(identity::FILE_MODE), is_dsync };
+    let direct = DirectFile::open(&path, mode).await.map_err(disk_error)?;
+    Ok((direct, PacedFile::new(disk_path, is_dsync)))
 }
 
 async fn close(core: &Core, file: FileId) -> Outcome {
@@ -212,26 +220,6 @@ async fn read(core: &Core, file: FileId, position: u64, slot: Slot, len: usize) 
     Ok(DiskDone::Done)
 }
 
-async fn zero(core: &Core, file: FileId, position: u64, len: usize) -> Outcome {
-    assert_aligned(position, len);
-    let file = file_of(core, file)?;
-    for done in (0..len).step_by(IO_BYTES_MAX) {
-        let part = (len - done).min(IO_BYTES_MAX);
-        let zeros = zeros(core, part);
-        let written =
-            file.direct.write_at(zeros, position + done as u64).await.map_err(disk_error)?;
-        check_full_length(written, part)?;
-    }
-    Ok(DiskDone::Done)
-}
-
-/// Returns a buffer of `len` zeros for a write. The length is at most [`IO_BYTES_MAX`].
-fn zeros(core: &Core, len: usize) -> WriteBytes {
-    // Use unregistered memory, because registered memory is reserved for write groups.
-    let allocate = || Buffer::unregistered(IO_BYTES_MAX);
-    core.with(|inner| inner.disks.zeros.get_or_insert_with(allocate).prefix(len))
-}
-
 /// Prevents changes to a slot while the kernel reads it.
 struct Loan<'a> {
     core: &'a Core,
@@ -240,7 +228,7 @@ struct Loan<'a> {
 
 impl<'a> Loan<'a> {
     fn new(core: &'a Core, slot: Slot) -> Self {
-        core.with(|inner| inner.memory.lend(slot));
+        core.with(|inner| inner.memory.lend(Piece::new(slot, 0, inner.memory.capacity(slot))));
         Self { core, slot }
     }
 }

@@ -21,6 +21,7 @@ use corelog_base::io::time::Now;
 use corelog_base::io::verify::Verdict;
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_base::log_limit::OncePerSecond;
+use corelog_log::ReplayError;
 use corelog_runtime::{IoBackend, backend};
 use corelog_shard::Shard;
 use corelog_shard::effect::{Effect, Effects};
@@ -28,6 +29,7 @@ use corelog_shard::event::Event;
 use socket2::SockRef;
 
 use super::bucket::BucketHandle;
+use super::command::ShardReport;
 use super::core_sampler::cpu_time_ns;
 use super::counters::DriverCounters;
 use super::machine::Machine;
@@ -185,6 +187,25 @@ impl Inner {
         self.counters.each(visit);
     }
 
+    /// Returns what to report when the shard has finished its recovery.
+    pub fn recovery_report(&mut self) -> ShardReport {
+        if let Some((directory, error @ ReplayError::Unreadable { .. })) =
+            self.machine.as_shard().and_then(|shard| shard.replay_error())
+        {
+            let directory = self.disks.directory(*directory);
+            return ShardReport::Failed(format!(
+                "cannot replay the redo journals in {}: {error}",
+                directory.display()
+            ));
+        }
+
+        // Recovery can get past isolated bad sectors, so a read error alone does not abort startup.
+        let mut has_failed = false;
+        self.each_counter(|name, value| has_failed |= name == "failures" && value > 0);
+        let unreadable = self.disks.unreadable.take().filter(|_| has_failed);
+        unreadable.map_or(ShardReport::Ready, ShardReport::Unreadable)
+    }
+
     /// Reads the shard's state between two steps, and sends the result to another thread.
     pub fn inspect<T>(
         &mut self,
@@ -302,7 +323,11 @@ impl Inner {
 
     /// Reports a completed disk request to the shard.
     pub fn on_disk_done(&mut self, op: OpId, done: DiskDone) {
-        self.disks.finish_request(self.schedule.now().monotonic, op);
+        if let Some((directory, until)) =
+            self.disks.finish_request(self.schedule.now().monotonic, op)
+        {
+            self.deliver(Event::DiskPaced { directory, until });
+        }
         self.deliver(Event::Disk { op, done });
     }
 

@@ -44,7 +44,6 @@ pub struct DriverCounters {
     pub disk_writes: u64,
     pub disk_flushes: u64,
     pub disk_reads: u64,
-    pub disk_zeroes: u64,
     pub disk_others: u64,
     /// Passes of the shard's loop.
     pub loop_passes: u64,
@@ -66,7 +65,6 @@ impl DriverCounters {
             DiskRequest::Write { .. } => &mut self.disk_writes,
             DiskRequest::Flush { .. } => &mut self.disk_flushes,
             DiskRequest::Read { .. } => &mut self.disk_reads,
-            DiskRequest::Zero { .. } => &mut self.disk_zeroes,
             _ => &mut self.disk_others,
         } += 1;
     }
@@ -82,7 +80,6 @@ impl DriverCounters {
         visit("driver_disk_writes", self.disk_writes);
         visit("driver_disk_flushes", self.disk_flushes);
         visit("driver_disk_reads", self.disk_reads);
-        visit("driver_disk_zeroes", self.disk_zeroes);
         visit("driver_disk_others", self.disk_others);
         visit("driver_loop_passes", self.loop_passes);
         visit("driver_loop_waits", self.loop_waits);

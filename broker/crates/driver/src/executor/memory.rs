@@ -6,7 +6,7 @@
 //! A disk read returns its own buffer. A slot adopts that buffer in place of its block, so that the bytes reach the
 //! socket without a copy. In the same way, a slot keeps the vector in which bytes arrived from another shard.
 
-use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
+use corelog_base::io::memory::{LentRange, Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
@@ -47,8 +47,7 @@ struct SlotState {
     capacity: usize,
     generation: u32,
     references: u32,
-    /// The number of in-flight writes and sends that use this slot.
-    lent: u32,
+    lent: LentRange,
 }
 
 /// The pool of one shard.
@@ -176,13 +175,13 @@ impl DmaMemory {
                 capacity,
                 generation: 0,
                 references: 0,
-                lent: 0,
+                lent: LentRange::default(),
             });
             u32::try_from(self.slots.len() - 1).expect("fewer than 4 billion slots")
         });
         self.used_bytes += capacity;
         let state = &mut self.slots[index as usize];
-        assert_eq!((state.references, state.lent), (0, 0));
+        assert_eq!((state.references, state.lent.loans()), (0, 0));
         (state.contents, state.capacity, state.references) = (contents, capacity, 1);
         Slot { index, generation: state.generation }
     }
@@ -205,22 +204,29 @@ impl DmaMemory {
 
     /// Returns the first `len` bytes of a lent slot as a buffer for a write.
     pub fn prefix(&mut self, slot: Slot, len: usize) -> WriteBytes {
-        assert!(self.state(slot).lent > 0, "only a lent slot can be written");
+        assert!(self.state(slot).lent.loans() > 0, "only a lent slot can be written");
         self.slots[slot.index as usize].block(&mut self.idle).prefix(len)
     }
 
     /// Makes the result of a disk read the slot's contents.
     pub fn adopt(&mut self, slot: Slot, read: ReadBytes) {
         let state = self.state_mut(slot);
-        assert_eq!(state.lent, 0, "a slot is changed while a write or send of it is in flight");
+        assert_eq!(
+            state.lent.loans(),
+            0,
+            "a slot is changed while a write or send of it is in flight"
+        );
         assert!(read.len() <= state.capacity);
         let replaced = std::mem::replace(&mut state.contents, Contents::Adopted(read));
         self.idle.put(replaced);
     }
 
-    /// Marks the slot as being read by the kernel until [`Self::give_back`]. The slot must not change in the meantime.
-    pub fn lend(&mut self, slot: Slot) {
-        self.state_mut(slot).lent += 1;
+    /// Marks the piece as being read by the kernel until [`Self::give_back`]. It must not change in the meantime.
+    ///
+    /// A disk write must lend the whole slot, because the kernel reads it while the shard runs. A send may lend just its
+    /// piece, because the kernel reads that only during the system call.
+    pub fn lend(&mut self, piece: Piece) {
+        self.state_mut(piece.slot).lent.lend(piece);
     }
 
     /// Counts a connection's TLS buffers, which are allocated outside the pool, as used memory. `bytes` is their
@@ -233,9 +239,17 @@ impl DmaMemory {
 
     /// Ends the loan started by [`Self::lend`].
     pub fn give_back(&mut self, slot: Slot) {
-        let state = self.state_mut(slot);
-        assert!(state.lent > 0, "given back more often than lent");
-        state.lent -= 1;
+        self.state_mut(slot).lent.give_back();
+    }
+
+    #[inline]
+    fn source_and_target(&mut self, source: Slot, target: Slot) -> (&[u8], &mut [u8]) {
+        assert_ne!(source.index, target.index, "a slot cannot be copied onto itself");
+        _ = self.state(source);
+        let (source, target) = (source.index as usize, target.index as usize);
+        let [source, target] =
+            self.slots.get_disjoint_mut([source, target]).expect("both exist and differ");
+        (source.contents.bytes(), target.block(&mut self.idle))
     }
 }
 
@@ -268,20 +282,29 @@ impl Memory for DmaMemory {
 
     #[inline]
     fn bytes_mut(&mut self, slot: Slot) -> &mut [u8] {
-        let lent = self.state(slot).lent;
+        let lent = self.state(slot).lent.loans();
         assert_eq!(lent, 0, "a slot is changed while a write or send of it is in flight");
         self.slots[slot.index as usize].block(&mut self.idle)
     }
 
     #[inline]
     fn pair(&mut self, source: Slot, target: Slot) -> (&[u8], &mut [u8]) {
-        assert_ne!(source.index, target.index, "a slot cannot be copied onto itself");
-        _ = self.state(source);
-        assert_eq!(self.state(target).lent, 0, "a slot is changed while lent");
-        let (source, target) = (source.index as usize, target.index as usize);
-        let [source, target] =
-            self.slots.get_disjoint_mut([source, target]).expect("both exist and differ");
-        (source.contents.bytes(), target.block(&mut self.idle))
+        assert_eq!(self.state(target).lent.loans(), 0, "a slot is changed while lent");
+        self.source_and_target(source, target)
+    }
+
+    #[inline]
+    fn piece_mut(&mut self, piece: Piece) -> &mut [u8] {
+        assert!(!self.state(piece.slot).lent.overlaps(piece), "bytes are changed while lent");
+        &mut self.slots[piece.slot.index as usize].block(&mut self.idle)[piece.range()]
+    }
+
+    #[inline]
+    fn copy(&mut self, source: Piece, target: Slot, start: usize) {
+        let piece = Piece::new(target, start, source.len as usize);
+        assert!(!self.state(target).lent.overlaps(piece), "bytes are changed while lent");
+        let (from, to) = self.source_and_target(source.slot, target);
+        to[piece.range()].copy_from_slice(&from[source.range()]);
     }
 
     #[inline]
@@ -295,7 +318,7 @@ impl Memory for DmaMemory {
         if state.references > 0 {
             return;
         }
-        assert_eq!(state.lent, 0, "the last reference is given back before the loan");
+        assert_eq!(state.lent.loans(), 0, "the last reference is given back before the loan");
         state.generation = state.generation.wrapping_add(1);
         let (contents, capacity) =
             (std::mem::replace(&mut state.contents, Contents::None), state.capacity);
@@ -324,8 +347,8 @@ mod tests {
             let slot = memory.allocate(10_000);
             assert_eq!(memory.capacity(slot), 16 << 10);
             memory.bytes_mut(slot)[0] = 7;
-            memory.lend(slot);
-            memory.lend(slot);
+            memory.lend(Piece::new(slot, 0, 1));
+            memory.lend(Piece::new(slot, 0, 1));
             let first = memory.prefix(slot, 4096);
             let second = memory.prefix(slot, 8192);
             assert!(std::ptr::eq(first.as_ptr(), &memory.bytes(slot)[..4096]));
@@ -365,7 +388,7 @@ mod tests {
             assert_eq!(memory.bytes_mut(changed)[..read.len()], *read);
             assert_eq!(memory.bytes(changed).len(), 16 << 10);
             assert_eq!(memory.pair(written, target).1[..read.len()], *read);
-            memory.lend(written);
+            memory.lend(Piece::new(written, 0, memory.capacity(written)));
             let end = read.len() as u64;
             file.write_at(memory.prefix(written, read.len()), end).await.unwrap();
             assert_eq!(*file.read_at(end, read.len()).await.unwrap(), *read);

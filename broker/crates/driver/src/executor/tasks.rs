@@ -19,9 +19,8 @@ use super::event_loop;
 use super::helper::Helper;
 use super::machine::Machine;
 use super::mail::Mailbox;
-use crate::config::FlushMethod;
+use crate::disk::devices::Devices;
 use crate::disk::directories::Directories;
-use crate::disk::pacing::Devices;
 use crate::disk::reclaim::Reclaimer;
 use crate::disk::requests::Disks;
 use crate::disk::workers;
@@ -46,7 +45,6 @@ pub struct Setup {
     pub machine: Box<dyn FnOnce() -> Box<dyn Machine> + Send>,
     pub directories: Directories,
     pub devices: Devices,
-    pub flush: FlushMethod,
     /// The reclaimer is started outside the executor, because its thread would otherwise inherit the executor's core.
     pub reclaimer: Reclaimer,
     pub helper: Helper,
@@ -85,7 +83,7 @@ pub async fn run(setup: Setup) {
         }
     };
 
-    let disks = Disks::new(directories, setup.devices, setup.flush, setup.reclaimer);
+    let disks = Disks::new(directories, setup.devices, setup.reclaimer);
     let core = Core::new(machine(), disks, mailbox, setup.gate, setup.helper.tasks, setup.audit);
     core.with(|inner| {
         inner.listener_names = setup.listener_names;
@@ -227,12 +225,7 @@ async fn report_loop(core: Rc<Core>, shard: usize, reports: mpsc::Sender<(usize,
         known = poll_fn(|cx| core.with(|inner| inner.poll_life(known, cx))).await;
         // Sending fails if the broker was dropped, which needs no action.
         match known {
-            Life::Ready => {
-                // Recovery can get past isolated bad sectors, so a read error alone does not abort startup.
-                let has_failed = counters(&core, shard).get("failures") > 0;
-                let path = core.with(|inner| inner.disks.unreadable.take()).filter(|_| has_failed);
-                _ = reports.send((shard, path.map_or(ShardReport::Ready, ShardReport::Unreadable)));
-            }
+            Life::Ready => _ = reports.send((shard, core.with(|inner| inner.recovery_report()))),
             Life::Stopped => _ = reports.send((shard, ShardReport::Stopped)),
             Life::Recovering | Life::Dead => return,
         }

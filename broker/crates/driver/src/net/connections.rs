@@ -213,7 +213,7 @@ impl Connection {
     /// Queues the pieces of one send, and takes ownership of their buffer references.
     pub fn enqueue(&mut self, pieces: &[Piece], memory: &mut DmaMemory) {
         for (index, piece) in pieces.iter().enumerate() {
-            memory.lend(piece.slot);
+            memory.lend(*piece);
             self.queue.push_back(Outgoing { piece: *piece, last: index + 1 == pieces.len() });
         }
     }

@@ -21,6 +21,7 @@ use super::log_queue::LogLosses;
 use super::periodic_thread::PeriodicThread;
 use super::security;
 use crate::config::Config;
+use crate::disk::throttling::ThrottleWatch;
 use crate::executor::command::{Command, ShardHandle};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -99,11 +100,12 @@ impl Monitor {
     }
 
     /// Evaluates now, and then periodically from a thread.
-    pub fn start(
+    pub(crate) fn start(
         self: Arc<Self>,
         shards: Vec<ShardHandle>,
         keyring: Option<Arc<Keyring>>,
         groups_max: usize,
+        mut throttle_watch: ThrottleWatch,
     ) -> io::Result<PeriodicThread> {
         self.lock().shards.clone_from(&shards);
         self.lock().keyring = keyring;
@@ -115,7 +117,7 @@ impl Monitor {
             let has_inventory = is_due && (prepare_inventories(&shards, groups_max) || rounds == 0);
             let depth = if has_inventory { Depth::Inventory { groups_max } } else { Depth::Lanes };
 
-            let membership = self.run_round(&shards, depth);
+            let membership = self.run_round(&shards, depth, throttle_watch.sample());
             rounds += u64::from(membership.is_some() && has_inventory == is_due);
             if membership == Some(Membership::Starting) { STARTING_INTERVAL } else { INTERVAL }
         };
@@ -155,7 +157,12 @@ impl Monitor {
 
     /// Runs one evaluation. Returns `None` if a shard does not respond. No report is sent in that case, so the other
     /// brokers see this broker as unreachable.
-    fn run_round(&self, shards: &[ShardHandle], depth: Depth) -> Option<Membership> {
+    fn run_round(
+        &self,
+        shards: &[ShardHandle],
+        depth: Depth,
+        disk_faults: Vec<Fault>,
+    ) -> Option<Membership> {
         let mut observations = ask_shards(shards, |reply| Command::Observe(depth, reply)).ok()?;
         let facts = observations.first_mut()?.cluster.take()?;
         let mut results = self.lock();
@@ -167,16 +174,18 @@ impl Monitor {
             report.faults.extend(self.audit.fault());
         }
 
-        // Brokers of release 0.5 would reject a report that contains this fault. The fault is therefore shown only on
-        // this broker until the cluster is upgraded.
-        let mut log_fault = results.log_losses.fault();
-        let is_known_to_all = facts.view.state().settings().version > CLUSTER_VERSION_0_5;
-        report.faults.extend(log_fault.take_if(|_| is_known_to_all));
+        // Brokers of release 0.5 would reject a report that contains these faults. They are therefore shown only on this
+        // broker until the cluster is upgraded.
+        let mut new_faults = disk_faults;
+        new_faults.extend(results.log_losses.fault());
+        if facts.view.state().settings().version > CLUSTER_VERSION_0_5 {
+            report.faults.append(&mut new_faults);
+        }
         report.truncate();
         if !facts.linked.is_empty() {
             shards[0].send(Command::HealthReport(report.encode()));
         }
-        report.faults.extend(log_fault);
+        report.faults.append(&mut new_faults);
 
         let changes = results.evaluator.evaluate(&facts, report);
         let topic_loads = Some(results.reporter.topic_loads());

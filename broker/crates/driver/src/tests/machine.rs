@@ -197,7 +197,7 @@ impl TestMachine {
             5 => {
                 // ext4 returns EFBIG beyond 16 TiB; a full disk returns ENOSPC.
                 let DiskDone::Failed(_) = done else { panic!("{done:?}") };
-                DiskRequest::Zero { file: FILE, position: 0, len: FILE_BYTES as u32 }
+                DiskRequest::Flush { file: FILE }
             }
             6 => {
                 let slot = memory.allocate(WRITE_BYTES);
@@ -332,6 +332,7 @@ impl Machine for TestMachine {
             Event::Sent { .. }
             | Event::Progressed { .. }
             | Event::PeerClosed { .. }
+            | Event::DiskPaced { .. }
             | Event::AddressesResolved { .. }
             | Event::SpaceMeasured { .. }
             | Event::DiskQuotasMeasured { .. }

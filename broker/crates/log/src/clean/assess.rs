@@ -36,7 +36,7 @@ impl Cleaner {
         // - The segment's file is being written.
         // - The shard still needs the segment's entries for a replay.
         // - A restore point has yet to upload the segment.
-        cx.segments.active().is_none_or(|active| active.durable_position == WRITE_GROUPS_START)
+        cx.segments.active().is_none_or(|active| active.stored_position == WRITE_GROUPS_START)
             || cx.commit_index < Some(sealed.end_lsn)
             || cx.writer.is_in_flight(sealed.file)
             || sealed.replay_end > self.needed_from.0

@@ -26,6 +26,8 @@ pub struct Erasure {
     bytes_per_second: u64,
     /// Earliest time at which the rate limit allows the next rewrite to start.
     resume_at: Monotonic,
+    /// See [`ErasureState::last_erased_at`].
+    last_erased_at: Monotonic,
 }
 
 /// The progress of an erasure.
@@ -38,6 +40,9 @@ pub struct ErasureState {
     /// The end of the log when the erasure began. If the log has since been truncated below that LSN, this is the
     /// current end.
     pub start_lsn: Lsn,
+    /// When the erasure began, or last removed a segment with deleted data. Once `bytes_left` is 0, only fragments from
+    /// this time or before can still have such data in the redo journal.
+    pub last_erased_at: Monotonic,
 }
 
 impl Erasure {
@@ -64,6 +69,18 @@ impl Erasure {
         now >= self.resume_at && self.is_tainted(sealed, partitions)
     }
 
+    /// Called when a segment is taken out of the log.
+    pub fn on_segment_removed(
+        &mut self,
+        sealed: &SealedSegment,
+        partitions: &Partitions,
+        now: Monotonic,
+    ) {
+        if self.is_tainted(sealed, partitions) {
+            self.last_erased_at = now;
+        }
+    }
+
     /// Called when a rewrite of `bytes` starts. Delays the next rewrite according to the rate limit.
     pub fn on_rewrite(&mut self, bytes: u64, now: Monotonic) {
         self.resume_at =
@@ -85,8 +102,14 @@ impl Cleaner {
         // started.
         let fresh_from =
             self.erasure.map_or(segments.next_sequence(), |running| running.fresh_from);
-        self.erasure =
-            Some(Erasure { number, fresh_from, start_lsn, bytes_per_second, resume_at: now });
+        self.erasure = Some(Erasure {
+            number,
+            fresh_from,
+            start_lsn,
+            bytes_per_second,
+            resume_at: now,
+            last_erased_at: now,
+        });
     }
 
     pub fn erasure_number(&self) -> Option<u64> {
@@ -136,6 +159,7 @@ impl Cleaner {
             number: erasure.number,
             bytes_left,
             start_lsn: erasure.start_lsn.min(tail.next_lsn),
+            last_erased_at: erasure.last_erased_at,
         })
     }
 }

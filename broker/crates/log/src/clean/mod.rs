@@ -119,8 +119,16 @@ impl Cleaner {
         }
     }
 
-    fn drop_segment(&mut self, cx: &mut CleanContext<'_, '_>, at: usize) {
+    fn take_segment(&mut self, cx: &mut CleanContext<'_, '_>, at: usize) -> SealedSegment {
         let sealed = cx.take_segment(at);
+        if let Some(erasure) = &mut self.erasure {
+            erasure.on_segment_removed(&sealed, cx.partitions, cx.io.now.monotonic);
+        }
+        sealed
+    }
+
+    fn drop_segment(&mut self, cx: &mut CleanContext<'_, '_>, at: usize) {
+        let sealed = self.take_segment(cx, at);
         cx.common.counters.segments_dropped += 1;
         cx.common.counters.bytes_reclaimed += sealed.written_bytes();
         self.remove(cx, &sealed);
@@ -331,7 +339,7 @@ impl Cleaner {
 
         let mut old_bytes = 0;
         for _ in indexes.clone() {
-            let old = cx.take_segment(indexes.start);
+            let old = self.take_segment(cx, indexes.start);
             old_bytes += old.written_bytes();
             if old.sequence == new.sequence {
                 // The rename has already replaced this old segment's file with the new one, so the old file only has to

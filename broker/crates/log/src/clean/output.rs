@@ -135,7 +135,7 @@ impl Output {
 
     fn close_write_group(&mut self, memory: &mut dyn Memory) {
         let Some(group) = self.open.take() else { return };
-        group.finish(memory, self.segment.nonce, group.number, group.first_lsn);
+        group.finish(memory, &group.header(self.segment.nonce, group.number, group.first_lsn));
         let len = group.disk_bytes() as u32;
         self.ready.push_back(Blocks { position: group.position, slot: group.slot, len });
         self.segment.position += u64::from(len);

@@ -40,8 +40,7 @@ impl Removals {
     /// `kept_until`.
     pub fn push(&mut self, sealed: &SealedSegment, is_reused: bool, kept_until: Monotonic) {
         let SealedSegment { sequence, file, file_bytes, is_unused: is_void, .. } = *sealed;
-        let written_bytes = sealed.write_groups_end;
-        let spare = Spare { sequence, file, file_bytes, written_bytes, kept_until };
+        let spare = Spare { sequence, file, file_bytes, kept_until };
         self.queue.push_back(Removal { spare, is_reused, is_void });
     }
 

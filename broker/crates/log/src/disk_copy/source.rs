@@ -71,7 +71,7 @@ impl Original<'_> {
 
         if let Some(active) = self.segments.active() {
             let ActiveSegment { sequence, nonce, file, file_bytes, .. } = *active;
-            let end = active.durable_position;
+            let end = active.stored_position;
             sources.push(Source { sequence, nonce, file, file_bytes, end, unused: 0..0 });
         }
 

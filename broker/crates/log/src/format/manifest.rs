@@ -22,7 +22,26 @@ const RANGE_BYTES: usize = 16;
 /// Byte position of the scrub position field. Release 0.5.0 writes zeros here, and ignores the field.
 const SCRUB_POSITION_AT: usize = 496;
 const CRC_COVERED_BYTES: usize = 508;
-const RANGES_MAX: usize = (SCRUB_POSITION_AT - RANGES_START) / RANGE_BYTES;
+/// Byte position of the [`JournalMark`]'s id and position.
+const JOURNAL_AT: usize = 480;
+const RANGES_MAX: usize = (JOURNAL_AT - RANGES_START) / RANGE_BYTES;
+/// Release 0.5.0 had no journals, and used the mark's bytes for one more range.
+const RANGES_MAX_0_5: usize = RANGES_MAX + 1;
+
+/// What a replay has to know about a log's use of a redo journal.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct JournalMark {
+    /// The id of the journal that the log has used most recently.
+    pub journal_id: u64,
+    /// The log's fragments before this journal position must not be replayed. They are in the segments, where a repair
+    /// may have rearranged them since. A journal that ends before this position is an old copy.
+    pub replay_from: u64,
+    /// True if the journal may have durable entries that the segments lack. A replay clears this flag, so recovery
+    /// treats a set flag as proof that the journal was lost.
+    pub is_needed: bool,
+    /// True if no other broker has these entries, so that a replay must not give them up by itself.
+    pub is_single_replica: bool,
+}
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Manifest {
@@ -43,6 +62,7 @@ pub struct Manifest {
     pub rewrites: u64,
     /// LSN of the next entry that the scrub reads. `None` between two passes.
     pub scrub_position: Option<Lsn>,
+    pub journal: JournalMark,
     /// Sequence numbers of the segments that must exist, in ascending order. A rewritten segment covers all the
     /// segments that it replaces.
     segments: Vec<RangeInclusive<u64>>,
@@ -70,8 +90,12 @@ impl Manifest {
                 _ => self.segments.push(range),
             }
         }
+        self.omit_excess_ranges();
+    }
+
+    /// Keeps the oldest range and the newest ones.
+    fn omit_excess_ranges(&mut self) {
         if self.segments.len() > RANGES_MAX {
-            // Keep the oldest range and the newest ones, and drop the excess between them.
             self.segments.drain(1..=self.segments.len() - RANGES_MAX);
         }
     }
@@ -117,8 +141,11 @@ impl Manifest {
         put(block, 40, &self.accepted.0.to_le_bytes());
         put(block, 48, &self.lost_end.0.to_le_bytes());
         put(block, 56, &(self.segments.len() as u32).to_le_bytes());
+        put(block, 60, &[self.journal.is_needed, self.journal.is_single_replica].map(u8::from));
         put(block, 64, &self.first_lsn.0.to_le_bytes());
         put(block, 72, &self.rewrites.to_le_bytes());
+        put(block, JOURNAL_AT, &self.journal.journal_id.to_le_bytes());
+        put(block, JOURNAL_AT + 8, &self.journal.replay_from.to_le_bytes());
         for (range, at) in self.segments.iter().zip((RANGES_START..).step_by(RANGE_BYTES)) {
             put(block, at, &range.start().to_le_bytes());
             put(block, at + 8, &range.end().to_le_bytes());
@@ -136,7 +163,7 @@ impl Manifest {
             && u32_at(block, 8) == VERSION
             && u32_at(block, 12) == lane.0
             && u64_at(block, 16) == incarnation.0
-            && u32_at(block, 56) as usize <= RANGES_MAX
+            && u32_at(block, 56) as usize <= RANGES_MAX_0_5
             && u32_at(block, CRC_COVERED_BYTES) == crc32c(&block[..CRC_COVERED_BYTES]);
         if !is_ours {
             return None;
@@ -145,7 +172,17 @@ impl Manifest {
         let epoch_at = |at| Some(Epoch(u64_at(block, at))).filter(|epoch| epoch.0 < EPOCH_END);
         let starts = (RANGES_START..).step_by(RANGE_BYTES).take(u32_at(block, 56) as usize);
         let segments = starts.map(|at| Some(number_at(at)?..=number_at(at + 8)?));
-        Some(Self {
+        let segments: Vec<_> = segments.collect::<Option<_>>()?;
+        let journal = match segments.len() {
+            RANGES_MAX_0_5 => JournalMark::default(),
+            _ => JournalMark {
+                journal_id: u64_at(block, JOURNAL_AT),
+                replay_from: number_at(JOURNAL_AT + 8)?,
+                is_needed: block[60] != 0,
+                is_single_replica: block[61] != 0,
+            },
+        };
+        let mut manifest = Self {
             durable_end: Lsn(number_at(24)?),
             promised: epoch_at(32)?,
             accepted: epoch_at(40)?,
@@ -153,8 +190,11 @@ impl Manifest {
             first_lsn: Lsn(number_at(64)?),
             rewrites: u64_at(block, 72),
             scrub_position: number_at(SCRUB_POSITION_AT)?.checked_sub(1).map(Lsn),
-            segments: segments.collect::<Option<_>>()?,
-        })
+            journal,
+            segments,
+        };
+        manifest.omit_excess_ranges();
+        Some(manifest)
     }
 }
 
@@ -188,7 +228,13 @@ mod tests {
 
     #[test]
     fn manifest_of_another_lane_or_broker_or_with_a_flipped_bit_is_rejected() {
-        let manifest = listing((0..100).map(|start| 2 * start..=2 * start));
+        let mut manifest = listing((0..100).map(|start| 2 * start..=2 * start));
+        manifest.journal = JournalMark {
+            journal_id: u64::MAX,
+            replay_from: 4096,
+            is_needed: true,
+            is_single_replica: true,
+        };
         let (lane, incarnation, mut block) = (LaneId(4), Incarnation(7), [0xaa; 512]);
         manifest.encode(lane, incarnation, &mut block);
         assert_eq!(Manifest::decode(lane, incarnation, &block), Some(manifest));

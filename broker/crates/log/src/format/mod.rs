@@ -18,6 +18,7 @@ pub mod epoch_start;
 pub mod footer;
 pub mod header_repair;
 pub mod housekeeping;
+pub mod journal;
 pub mod log_start;
 pub mod manifest;
 pub mod name;

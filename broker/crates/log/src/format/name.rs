@@ -2,7 +2,7 @@
 //! reuse.
 
 use corelog_base::io::disk::{DirectoryId, DiskPath};
-use corelog_protocol::ids::LaneId;
+use corelog_protocol::ids::{LaneId, ShardId};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Name {
@@ -51,6 +51,27 @@ pub fn manifests(directory: DirectoryId) -> DiskPath {
 
 pub fn manifest(directory: DirectoryId, lane: LaneId) -> DiskPath {
     DiskPath { directory, relative: format!("manifests/{lane}.manifest").into() }
+}
+
+/// The name of the folder that holds a data directory's redo journals.
+pub const JOURNALS: &str = "redo";
+
+pub fn journals(directory: DirectoryId) -> DiskPath {
+    DiskPath { directory, relative: JOURNALS.into() }
+}
+
+pub fn journal(directory: DirectoryId, shard: ShardId) -> DiskPath {
+    journals(directory).join(&format!("{shard}.redo"))
+}
+
+/// Whether a file in [`JOURNALS`] is named like a journal. Other files there are left alone.
+pub fn is_journal(name: &str) -> bool {
+    name.strip_suffix(".redo").is_some_and(|shard| shard.parse::<u16>().is_ok())
+}
+
+/// The lane whose manifest has this file name.
+pub fn lane_of_manifest(name: &str) -> Option<LaneId> {
+    name.strip_suffix(".manifest")?.parse().ok().map(LaneId)
 }
 
 #[cfg(test)]

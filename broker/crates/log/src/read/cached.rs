@@ -1,4 +1,4 @@
-//! Reads from the tail cache, without disk I/O. Only entries from the open write group are copied.
+//! Reads from the tail cache and the open write group, without disk I/O and without a copy.
 //!
 //! The returned pieces hold references to the cache's buffers, which the caller must release.
 
@@ -12,13 +12,14 @@ use super::hand_out;
 use crate::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
 use crate::state::partitions::Partition;
 use crate::step::LaneRead;
-use crate::write::cache::{CachedWriteGroup, TailCache};
+use crate::write::cache::CachedWriteGroup;
+use crate::write::writer::Writer;
 
 /// Outputs the partition's cached batches that lie in the range `offsets`. Stops after about `bytes_max` bytes, but
 /// outputs at least one batch. Returns the number of bytes.
 pub fn read_partition(
     memory: &mut dyn Memory,
-    cache: &TailCache,
+    writer: &Writer,
     partition: &Partition,
     offsets: Range<Offset>,
     bytes_max: u32,
@@ -31,7 +32,7 @@ pub fn read_partition(
         // The read stops before a batch that is marked as lost. The next read begins there, and the caller then reports
         // the loss.
         let is_enough = bytes > 0 && bytes + entry.len > bytes_max;
-        let Some(write_group) = cache.get(entry.write_group) else { break };
+        let Some((slot, _)) = writer.find(entry.write_group) else { break };
         if entry.next > offsets.end || is_enough || entry.is_lost {
             break;
         }
@@ -39,13 +40,11 @@ pub fn read_partition(
         bytes += entry.len;
         match &mut run {
             // Adjacent entries in one write group are returned as one piece.
-            Some(piece)
-                if piece.slot == write_group.slot && piece.start + piece.len == entry.start =>
-            {
+            Some(piece) if piece.slot == slot && piece.start + piece.len == entry.start => {
                 piece.len += entry.len;
             }
             _ => {
-                let piece = Piece { slot: write_group.slot, start: entry.start, len: entry.len };
+                let piece = Piece { slot, start: entry.start, len: entry.len };
                 if let Some(piece) = run.replace(piece) {
                     hand_out(memory, piece, pieces);
                 }
@@ -99,8 +98,7 @@ pub fn read_lane<'a>(
     LaneRead::Ready { end, bytes }
 }
 
-/// Outputs a copy of the open write group's entries starting at LSN `from`. The copy is needed because the group's
-/// buffer is still being modified, and so cannot be sent.
+/// Outputs the open write group's entries starting at LSN `from`.
 pub fn read_open(
     memory: &mut dyn Memory,
     entries: Piece,
@@ -111,11 +109,8 @@ pub fn read_open(
     let Some((part, end)) = part_of(memory, entries, from, bytes_max, 1) else {
         return LaneRead::AtEnd;
     };
-    let copy = Piece { slot: memory.allocate(part.len as usize), start: 0, len: part.len };
-    let (source, target) = memory.pair(part.slot, copy.slot);
-    target[copy.range()].copy_from_slice(&source[part.range()]);
-    pieces.push(copy);
-    LaneRead::Ready { end, bytes: copy.len }
+    hand_out(memory, part, pieces);
+    LaneRead::Ready { end, bytes: part.len }
 }
 
 /// Returns a write group's entries, starting at LSN `from`. Returns as many as fit in `room`, but at least `least`.

@@ -8,10 +8,9 @@ use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::locate::locate_want;
 use super::{ReadContext, Reads};
-use crate::format::blocks;
 use crate::state::partitions::Partition;
 use crate::step::Read;
-use crate::write::cache::TailCache;
+use crate::write::writer::Writer;
 
 /// Where a batch's entry starts in its segment.
 #[derive(Clone, Copy, Debug)]
@@ -29,16 +28,10 @@ impl BatchPosition {
 
 impl Reads {
     /// See [`crate::Log::position_of`].
-    pub fn position_of(
-        &self,
-        cache: &TailCache,
-        partition: &Partition,
-        base: Offset,
-    ) -> Option<u32> {
+    pub fn position_of(&self, writer: &Writer, partition: &Partition, base: Offset) -> Option<u32> {
         if let Ok(at) = partition.cached.binary_search_by_key(&base, |entry| entry.base) {
             let entry = &partition.cached[at];
-            let write_group = cache.get(entry.write_group)?;
-            let write_group_start = write_group.end_position - blocks(write_group.len.into());
+            let (_, write_group_start) = writer.find(entry.write_group)?;
             return Some(write_group_start as u32 + entry.start);
         }
 

@@ -384,14 +384,15 @@ impl Reads {
                 let Question::Time { time, from: lsn } = selection.question() else {
                     unreachable!("only a search goes on")
                 };
-                let partition = cx.partitions.get(selection.partition());
+                let Some(partition) = cx.partitions.get(selection.partition()) else {
+                    return self.finish_lookup(cx, at, Lookup::Found(None));
+                };
                 // The next segment may have been evicted by now. The caller retries, and then searches the bucket.
-                if partition.is_some_and(|partition| partition.is_in_bucket(from)) {
+                if partition.is_in_bucket(from) {
                     return self.finish_lookup(cx, at, Lookup::Busy);
                 }
-                match partition.and_then(|partition| {
-                    locate_time(cx.segments, partition, from.max(partition.log_start), time, lsn)
-                }) {
+                let start = from.max(partition.log_start);
+                match locate_time(cx, partition, start, time, lsn) {
                     Some((segment, selection)) => {
                         let job = &mut self.jobs[at];
                         job.cursor = SegmentCursor::new(
@@ -404,7 +405,10 @@ impl Reads {
                         job.needs_index = true;
                         self.begin(cx, at);
                     }
-                    None => self.finish_lookup(cx, at, Lookup::Found(None)),
+                    None => {
+                        let found = cx.find_time_in_unstored(partition, start, time, lsn);
+                        self.finish_lookup(cx, at, found);
+                    }
                 }
             }
             Verdict::Time { offset, lsn, append_time } => {

@@ -28,8 +28,8 @@ pub struct ReadableSegment {
 
 impl From<&ActiveSegment> for ReadableSegment {
     fn from(active: &ActiveSegment) -> Self {
-        let ActiveSegment { sequence, file, nonce, first_lsn, durable_position, .. } = *active;
-        Self { sequence, file, nonce, first_lsn, end_position: durable_position }
+        let ActiveSegment { sequence, file, nonce, first_lsn, stored_position, .. } = *active;
+        Self { sequence, file, nonce, first_lsn, end_position: stored_position }
     }
 }
 
@@ -48,27 +48,38 @@ struct Stored {
     index_entry_count: u32,
 }
 
+/// Why the disk does not have a reader's next batch.
+pub enum NotStored {
+    Lost(Range<Offset>),
+    /// Compaction has removed the batches before this offset, whose write group is only in memory so far.
+    InMemory(Offset),
+}
+
 /// Finds the segment containing the next batch for a reader at offset `asked`.
 ///
 /// # Errors
-/// No segment has the batch. The returned offsets are lost.
+/// No segment has the batch.
 pub fn locate_want(
     cx: &ReadContext<'_, '_>,
     partition: &Partition,
     asked: Offset,
     bytes_max: u32,
-) -> Result<(ReadableSegment, Want), Range<Offset>> {
+) -> Result<(ReadableSegment, Want), NotStored> {
     // Compaction leaves holes in the offsets below the compaction offset. Any other missing offset means corruption.
     let compacted_end = Offset(cx.tail.housekeeping.compacted_end(partition.id));
     let start =
         skip_compacted(cx.segments, partition, asked, compacted_end.min(partition.high_watermark));
+    let stored_end = cx.stored_end(partition);
+    if start >= stored_end && start < partition.high_watermark {
+        return Err(NotStored::InMemory(start));
+    }
     let Stored { segment, offsets, bytes, index_entry_count } =
-        locate(cx.segments, partition, start).map_err(|end| start..end)?;
+        locate(cx.segments, partition, start).map_err(|end| NotStored::Lost(start..end))?;
 
     let want = Want {
         partition: partition.id,
         asked,
-        offsets: start..partition.high_watermark.min(Offset(offsets.end)),
+        offsets: start..stored_end.min(Offset(offsets.end)),
         compacted_end,
         bytes_max,
         part_bytes: bytes,
@@ -179,12 +190,13 @@ fn skip_compacted(
 
 /// Finds the oldest segment that may contain the result of a lookup by time, starting at offset `start`.
 pub fn locate_time(
-    segments: &Segments,
+    cx: &ReadContext<'_, '_>,
     partition: &Partition,
     start: Offset,
     time: i64,
     from: Lsn,
 ) -> Option<(ReadableSegment, PartitionSelection)> {
+    let segments = cx.segments;
     let sealed = segments.parts_from(partition).filter(|(sealed, _)| sealed.end_lsn > from);
     let sealed = sealed.map(|(sealed, part)| (sealed.into(), part.first..part.next, part.time_max));
     let active = segments.active().and_then(|active| {
@@ -195,7 +207,7 @@ pub fn locate_time(
         .chain(active)
         .find(|(_, offsets, time_max)| *time_max >= time && offsets.end > start.0)?;
     let (first, end) =
-        (start.max(Offset(offsets.start)), partition.high_watermark.min(Offset(offsets.end)));
+        (start.max(Offset(offsets.start)), cx.stored_end(partition).min(Offset(offsets.end)));
     (first < end).then(|| {
         (segment, PartitionSelection::new(partition.id, first, end, Question::Time { time, from }))
     })
@@ -219,13 +231,13 @@ pub fn segment_with(
     if let Some(sealed) = sealed.find(|sealed| sealed.end_lsn > lsn) {
         // Entries missing at the beginning of a segment are lost.
         return match sealed.first_lsn <= lsn {
-            true => Ok((sealed.into(), sealed.end_lsn.min(tail.durable_end))),
+            true => Ok((sealed.into(), sealed.end_lsn.min(tail.stored_end))),
             false => Err(LaneRead::Unreadable { lsn, is_device_error: false }),
         };
     }
     let active = segments.active();
-    match active.filter(|active| active.first_lsn <= lsn && lsn < tail.durable_end) {
-        Some(active) => Ok((active.into(), tail.durable_end)),
+    match active.filter(|active| active.first_lsn <= lsn && lsn < tail.stored_end) {
+        Some(active) => Ok((active.into(), tail.stored_end)),
         None => Err(LaneRead::Unreadable { lsn, is_device_error: false }),
     }
 }
@@ -247,9 +259,8 @@ pub fn index_entry_in_active(
                 // Ignore the index entries of batches that are not on disk yet. Otherwise a lookup by time could select
                 // such an index entry.
                 let mut index_entries: Vec<_> = index_entries.iter().collect();
-                index_entries.retain(|index_entry| {
-                    u64::from(index_entry.position) < active.durable_position
-                });
+                index_entries
+                    .retain(|index_entry| u64::from(index_entry.position) < active.stored_position);
                 selection.start_index_entry(&index_entries)
             })
         }

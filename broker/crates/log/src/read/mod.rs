@@ -45,13 +45,14 @@ use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::Monotonic;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Lsn, Offset};
 use cursor::{Bookmark, FilePart, SegmentCursor};
 use entries::EntrySelection;
 pub use entries::Scope;
 use extent::BatchPosition;
 use load::Load;
-use locate::{ReadableSegment, locate_time, locate_want, segment_with};
+use locate::{NotStored, ReadableSegment, locate_time, locate_want, segment_with};
 use page_cache::PageCache;
 use partition::PartitionSelection;
 use plan::Limits;
@@ -61,7 +62,7 @@ pub use timestamps::TimestampFilter;
 use crate::format::footer::IndexEntry;
 use crate::format::{WRITE_GROUPS_START, blocks};
 use crate::state::clock;
-use crate::state::partitions::{Partition, Partitions};
+use crate::state::partitions::{CachedEntry, Partition, Partitions};
 use crate::state::tail::Tail;
 use crate::step::{
     Common, Io, LaneRead, Located, LogConfig, LogEvent, Lookup, Read, ReadId, Requester,
@@ -151,6 +152,48 @@ pub struct ReadContext<'a, 'i> {
     pub partitions: &'a Partitions,
     /// Whether the log is closing its files.
     pub is_closing: bool,
+}
+
+impl ReadContext<'_, '_> {
+    /// The partition's batches that are not stored in a segment yet. Some of them may be durable in the redo journal.
+    fn unstored<'p>(
+        &self,
+        partition: &'p Partition,
+    ) -> impl Iterator<Item = &'p CachedEntry> + use<'p> {
+        let first_unstored = self.writer.first_unstored();
+        partition
+            .cached
+            .range(partition.cached.partition_point(|entry| entry.write_group < first_unstored)..)
+    }
+
+    /// End of the partition's committed offsets that a disk read can find.
+    fn stored_end(&self, partition: &Partition) -> Offset {
+        let first_unstored = self.unstored(partition).next();
+        first_unstored
+            .map_or(partition.high_watermark, |entry| entry.base.min(partition.high_watermark))
+    }
+
+    /// Ends a lookup by time that has found nothing on disk. The arguments are those of [`locate_time`].
+    fn find_time_in_unstored(
+        &self,
+        partition: &Partition,
+        start: Offset,
+        time: i64,
+        from: Lsn,
+    ) -> Lookup {
+        let steps = &self.tail.housekeeping.clock_steps;
+        let committed =
+            self.unstored(partition).take_while(|entry| entry.base < partition.high_watermark);
+        let mut candidates = committed.filter(|entry| entry.next > start && entry.time >= time);
+        Lookup::Found(candidates.find_map(|entry| {
+            let (slot, _) = self.writer.find(entry.write_group)?;
+            let lsn =
+                EntryHeader::decode(&self.io.memory.bytes(slot)[entry.start as usize..]).ok()?.lsn;
+            let append_time =
+                Some(clock::corrected_time(steps, lsn, entry.time, self.io.now.wall.0));
+            (lsn >= from).then_some(Located { offset: entry.base.max(start), append_time })
+        }))
+    }
 }
 
 /// The reads that are waiting for the disk.
@@ -318,10 +361,15 @@ impl Reads {
             if let Some(lost) = cached.get(first).filter(|entry| entry.is_lost) {
                 return Read::MarkedLost { from: offset, to: lost.next.min(served_end) };
             }
-            let cache = cx.writer.cache();
             let offsets = offset..served_end;
-            let bytes =
-                cached::read_partition(cx.io.memory, cache, partition, offsets, bytes_max, pieces);
+            let bytes = cached::read_partition(
+                cx.io.memory,
+                cx.writer,
+                partition,
+                offsets,
+                bytes_max,
+                pieces,
+            );
             if bytes == 0 {
                 return Read::AtEnd;
             }
@@ -344,7 +392,8 @@ impl Reads {
                 self.start_batched_read(cx, batched);
                 Read::Waiting(id)
             }
-            Err(lost) => {
+            Err(NotStored::InMemory(next)) => self.read_partition(cx, at, next, bytes_max, pieces),
+            Err(NotStored::Lost(lost)) => {
                 cx.common.counters.reads_corrupt += 1;
                 Read::Corrupt { from: lost.start, to: lost.end }
             }
@@ -362,10 +411,9 @@ impl Reads {
         let partition = &cx.partitions.list[at as usize];
         let steps = &cx.tail.housekeeping.clock_steps;
         let from = clock::first_lsn_at(steps, time);
-        let Some((segment, selection)) =
-            locate_time(cx.segments, partition, start.max(partition.disk_start()), time, from)
-        else {
-            return Lookup::Found(None);
+        let start = start.max(partition.disk_start());
+        let Some((segment, selection)) = locate_time(cx, partition, start, time, from) else {
+            return cx.find_time_in_unstored(partition, start, time, from);
         };
         let first = selection.wanted();
 

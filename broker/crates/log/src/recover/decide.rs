@@ -172,7 +172,10 @@ pub fn decide(headers: &[HeaderBounds], found: &[Found]) -> RecoveryDecision {
             }
         }
 
-        if !write_group.is_whole() {
+        // The redo journal makes a write group's first entries durable before the rest, so the log may end inside a torn
+        // group, or may have been truncated there by an earlier recovery. Only damage before that point is corruption.
+        let is_kept_part_intact = end_lsn < write_group.end_lsn && write_group.whole_end >= end_lsn;
+        if !write_group.is_whole() && !is_kept_part_intact {
             decision.entries_corrupt += write_group.lost + write_group.damaged;
             decision.damaged_segments.push(*segment);
         }

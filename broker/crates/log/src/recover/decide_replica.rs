@@ -167,9 +167,10 @@ impl<'a> Scan<'a> {
         end_lsn: Lsn,
     ) -> Lsn {
         let was_durable = end_lsn <= self.decision.durable_end;
-        // Unless a header proves that the write group was durable, treat it as torn, and drop even its intact entries.
-        let whole_end = if was_durable { group.whole_end } else { group.first_lsn };
-        let kept_end = whole_end.min(self.limits[segment]);
+        // Drop even the intact entries of a torn write group, except those that a header proves to be durable. The redo
+        // journal makes a group's first entries durable before the rest.
+        let durable_part_end = self.decision.durable_end.max(group.first_lsn);
+        let kept_end = group.whole_end.min(durable_part_end).min(self.limits[segment]);
         if kept_end < end_lsn {
             self.end_of_unreadable = Some(end_lsn);
             self.missing_range_segment = was_durable.then_some(segment);

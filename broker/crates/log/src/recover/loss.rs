@@ -57,6 +57,12 @@ impl Survey {
             }
         }
 
+        // A replay has cleared this flag if the journal was complete. A journal counts as a file after the last segment.
+        let is_journal_lost = self.manifest.journal.is_needed;
+        if is_journal_lost {
+            self.lost_file.get_or_insert(LostFile { sequence: u64::MAX, kind: LossKind::Journal });
+        }
+
         if self.lost_file.is_none() {
             let outdated = if is_replicated {
                 self.outdated_segment_of_replica()
@@ -87,8 +93,9 @@ impl Survey {
 
         // If the end of the log is lost, the log may have had entries beyond what the manifest records. Count one extra
         // lost LSN, which makes all partitions skip ahead in their offsets.
-        let is_end_lost =
-            self.attested_segment().is_none() || self.is_short(self.decision.durable_end);
+        let is_end_lost = is_journal_lost
+            || self.attested_segment().is_none()
+            || self.is_short(self.decision.durable_end);
         let next_lsn = self.decision.next_lsn.max(self.manifest.durable_end);
         self.decision.next_lsn = if is_end_lost { next_lsn.next() } else { next_lsn };
         self.decision.entries_corrupt = self.decision.entries_corrupt.max(1);

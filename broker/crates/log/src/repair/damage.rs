@@ -102,6 +102,17 @@ impl Damage {
         corrupt.find(|(_, kind)| **kind == Corruption::Repairable).map(|(lsn, _)| *lsn)
     }
 
+    /// Whether [`Self::advance_repair`] would begin to repair a corrupt entry in a running log.
+    #[inline]
+    pub fn is_repair_due(&self) -> bool {
+        // A repair may wait a long time for a replica that is down, so it yields if an older segment needs one.
+        let yields = |repair: &Repair, lsn| repair.is_waiting() && lsn < repair.target().first;
+        self.needs_rewrite.is_none()
+            && self
+                .next_repairable()
+                .is_some_and(|lsn| self.repair().is_none_or(|repair| yields(repair, lsn)))
+    }
+
     /// Records that a durable entry is corrupt. The information is not persisted, because the next recovery or read
     /// will find the corruption again.
     pub fn on_corrupt(&mut self, common: &mut Common, segments: &Segments, lsn: Lsn) {
@@ -122,8 +133,8 @@ impl Damage {
         let active = segments.active().filter(|active| active.sequence == sequence);
         let (first, end) = match (segments.find_sealed(sequence), active) {
             _ if !common.config.replicated => return,
-            (Some(sealed), _) => (sealed.first_lsn, sealed.end_lsn.min(tail.durable_end)),
-            (None, Some(active)) => (active.first_lsn, tail.durable_end),
+            (Some(sealed), _) => (sealed.first_lsn, sealed.end_lsn.min(tail.stored_end)),
+            (None, Some(active)) => (active.first_lsn, tail.stored_end),
             (None, None) => return,
         };
         // If this segment already has a known corrupt entry, no search is needed, because the repair of that entry
@@ -159,15 +170,15 @@ impl Damage {
     /// entries are not all durable yet. For the active segment, the target covers only the durable part.
     fn segment_with(&self, segments: &Segments, tail: &Tail, lsn: Lsn) -> Option<Target> {
         let mut target = match (segments.sealed_with(lsn), segments.active()) {
-            (Some(sealed), _) if sealed.end_lsn > tail.durable_end => return None,
+            (Some(sealed), _) if sealed.end_lsn > tail.stored_end => return None,
             (Some(sealed), _) => target_of(sealed, sealed.first_lsn, sealed.end_lsn),
-            (None, Some(active)) if active.first_lsn <= lsn && lsn < tail.durable_end => Target {
+            (None, Some(active)) if active.first_lsn <= lsn && lsn < tail.stored_end => Target {
                 sequence: active.sequence,
                 file: active.file,
                 nonce: active.nonce,
                 first: active.first_lsn,
-                end: tail.durable_end,
-                end_position: active.durable_position,
+                end: tail.stored_end,
+                end_position: active.stored_position,
                 epochs: None,
                 corrupt: Vec::new(),
                 is_missing_range: false,
@@ -192,13 +203,10 @@ impl Damage {
     ) {
         self.has_cleaner = !is_dormant;
 
-        // A repair may wait a long time for a replica that is down. Cancel a waiting repair if an older segment needs
-        // to be repaired.
-        let first = self.next_repairable().filter(|_| !is_dormant);
-        let yields = |repair: &mut Box<Repair>| {
-            repair.is_waiting() && first.is_some_and(|lsn| lsn < repair.target().first)
-        };
-        if let Some(mut repair) = self.repair.take_if(yields) {
+        if !is_dormant
+            && self.is_repair_due()
+            && let Some(mut repair) = self.repair.take()
+        {
             repair.release(cx.io.memory);
         }
         if self.repair.is_some() || self.needs_rewrite.is_some() {

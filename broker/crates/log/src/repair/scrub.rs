@@ -139,7 +139,7 @@ impl Scrub {
         // The pass continues with the segment that contains its position, or else with the next older one.
         let position = self.next.unwrap_or(Lsn(u64::MAX));
         let durable =
-            segments.sealed_with_entries().filter(|sealed| sealed.end_lsn <= tail.durable_end);
+            segments.sealed_with_entries().filter(|sealed| sealed.end_lsn <= tail.stored_end);
         let sealed = durable.take_while(|sealed| sealed.first_lsn <= position).last();
         let next = sealed
             .map(|sealed| if position < sealed.end_lsn { position } else { sealed.first_lsn });
@@ -240,7 +240,7 @@ impl Scrub {
 /// The first durable entry at or after this LSN that is in a sealed segment. Earlier segments may have been dropped.
 fn next_sealed_entry(segments: &Segments, tail: &Tail, from: Lsn) -> Option<Lsn> {
     let mut sealed = segments.sealed_with_entries();
-    let sealed = sealed.find(|sealed| sealed.end_lsn.min(tail.durable_end) > from)?;
+    let sealed = sealed.find(|sealed| sealed.end_lsn.min(tail.stored_end) > from)?;
     Some(sealed.first_lsn.max(from))
 }
 

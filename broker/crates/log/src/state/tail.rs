@@ -16,6 +16,9 @@ pub struct Tail {
     pub next_lsn: Lsn,
     /// Every entry below this LSN is durable on this broker's disk.
     pub durable_end: Lsn,
+    /// Every entry below this LSN is durable in a segment. The entries from here to `durable_end` are durable only in the
+    /// redo journal, and are read from memory.
+    pub stored_end: Lsn,
     /// Epoch of the next entry that this replica appends.
     pub epoch: Epoch,
     /// The epochs of all entries.
@@ -34,6 +37,7 @@ impl Tail {
         Self {
             next_lsn: Lsn(0),
             durable_end: Lsn(0),
+            stored_end: Lsn(0),
             epoch: Epoch(0),
             epochs: Epochs::default(),
             append_time: 0,

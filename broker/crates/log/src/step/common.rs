@@ -22,7 +22,6 @@ pub enum Purpose {
     /// The fsync with this number, which comes from
     /// [`Pipeline::next_flush`](crate::write::flush::Pipeline::next_flush).
     WriteGroupFlush(u64),
-    ZeroFill,
     Prepare,
     Footer,
     Retention,
@@ -147,12 +146,19 @@ impl Common {
         self.requests.iter().map(|in_flight| in_flight.purpose)
     }
 
-    /// An in-flight request that a segment roll has to wait for.
-    pub fn preparation(&self) -> Option<OpId> {
-        let mut requests = self.requests.iter();
-        requests
-            .find(|in_flight| matches!(in_flight.purpose, Purpose::Prepare | Purpose::ZeroFill))
+    /// The oldest in-flight request that prepares a segment or stores a write group.
+    pub fn oldest_write_request(&self) -> Option<OpId> {
+        let is_write = |purpose| {
+            matches!(
+                purpose,
+                Purpose::Prepare | Purpose::WriteGroupWrite(_) | Purpose::WriteGroupFlush(_)
+            )
+        };
+        self.requests
+            .iter()
+            .filter(|in_flight| is_write(in_flight.purpose))
             .map(|in_flight| in_flight.op)
+            .min()
     }
 
     /// Records the first failure, and reports it.

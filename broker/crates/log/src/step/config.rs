@@ -191,10 +191,6 @@ pub struct LogConfig {
     pub retention_every: Nanos,
     /// Memory for the keys of a partition that is being compacted, in bytes.
     pub key_table_bytes: usize,
-    /// The active segment is zero-filled only while the average write group is smaller than this. With larger write
-    /// groups, the zeros would double the bytes that each fsync writes to the medium, and that costs more than
-    /// converting a reserved extent.
-    pub fill_write_group_bytes_max: usize,
 }
 
 impl LogConfig {
@@ -242,7 +238,6 @@ impl LogConfig {
             disk_bytes: None,
             retention_every: Nanos::from_millis(RETENTION_EVERY_MS),
             key_table_bytes: 16 << 20,
-            fill_write_group_bytes_max: 16 << 10,
         }
     }
 

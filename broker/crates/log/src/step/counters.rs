@@ -28,17 +28,19 @@ counters! {
     commits,
     commits_idle_padding,
     commits_durable,
+    /// Fsyncs of write groups. The journal's fsyncs are counted separately.
     flushes,
+    /// Parts of open write groups that were written to the redo journal.
+    fragments,
     /// Bytes written to the device. The counters from `bytes_data` to `bytes_footer` break the total down by cause.
     bytes_data,
     bytes_padding,
-    bytes_fill,
     bytes_header,
     bytes_footer,
     /// Write groups that outgrew their slot and had to be copied to a larger one.
     commits_regrown,
     rolls,
-    /// Segment rolls that had to wait for the next segment to be prepared, or for a zero-fill write to complete.
+    /// Segment rolls that had to wait for the next segment to be prepared.
     rolls_waited,
     segments_created,
     segments_recycled,

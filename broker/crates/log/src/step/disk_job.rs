@@ -62,6 +62,25 @@ impl Disk {
         self.run(DiskRequest::Create { file, path, bytes }).await.and(Ok(file))
     }
 
+    /// Creates an empty file in `folder`, in place of any earlier file at `path`. Creates the folder too. Returns `None`
+    /// if disk space or file descriptors are short, which calls for a later attempt.
+    pub async fn replace(
+        &self,
+        folder: DiskPath,
+        path: DiskPath,
+        bytes: u64,
+    ) -> Result<Option<FileId>> {
+        let created = async {
+            self.make_folder(folder).await?;
+            self.remove(path.clone()).await?;
+            self.create(path, bytes).await
+        };
+        match created.await {
+            Err(DiskError::Full | DiskError::Resources) => Ok(None),
+            created => created.map(Some),
+        }
+    }
+
     /// Reads `len` bytes. Tries up to `attempts` times, because a read error may be transient.
     pub async fn read(&self, file: FileId, at: u64, len: u64, attempts: u8) -> Result<Vec<u8>> {
         for _ in 0..attempts {

@@ -10,12 +10,22 @@ use super::producer_info::ProducerInfo;
 /// The body of an entry to append. The body's first 4 bytes are the CRC32C of the rest, regardless of the entry's kind.
 #[derive(Clone, Copy, Debug)]
 pub enum Body<'a> {
-    /// The body is in a pool slot. It is copied only once, from the slot into the open write group.
+    /// The body is in a pool slot. It is copied straight from the slot into the open write group.
     Piece(Piece),
     /// A batch in a pool slot. When the batch is copied into the write group, its records get the append time as their
     /// timestamp.
     Stamped(Piece),
     Bytes(&'a [u8]),
+}
+
+impl Body<'_> {
+    #[inline]
+    pub(crate) fn len(self) -> usize {
+        match self {
+            Self::Piece(piece) | Self::Stamped(piece) => piece.len as usize,
+            Self::Bytes(bytes) => bytes.len(),
+        }
+    }
 }
 
 /// An entry that the shard appends.
@@ -289,6 +299,8 @@ pub enum LossKind {
     Outdated,
     /// This file or a later one predates a rewrite by the cleaner, so it may contain records that were deleted.
     Uncleaned,
+    /// The redo journal that the log was using is missing or incomplete. It held the entries after the last segment's.
+    Journal,
 }
 
 impl LossKind {
@@ -300,6 +312,7 @@ impl LossKind {
             Self::Foreign => "belongs to another broker or lane",
             Self::Outdated => "is an old copy, or is truncated",
             Self::Uncleaned => "or a later segment is a copy from before its last cleaning",
+            Self::Journal => "lacks a complete redo journal with the lane's latest records",
         }
     }
 }
@@ -319,6 +332,15 @@ pub enum LogFailure {
     Directory,
 }
 
+/// The progress of the write that has made some entries durable: a write group, or a journal write.
+#[derive(Clone, Copy, Debug)]
+pub struct WriteTimes {
+    pub submitted_at: Monotonic,
+    pub written_at: Monotonic,
+    /// When the fsync completed.
+    pub durable_at: Monotonic,
+}
+
 #[derive(Debug)]
 pub enum LogEvent {
     /// Recovery is done. The log serves reads, and accepts appends if the report says `writable`.
@@ -334,9 +356,7 @@ pub enum LogEvent {
     /// committed.
     Durable {
         through: Lsn,
-        write_submitted_at: Monotonic,
-        write_done_at: Monotonic,
-        flush_done_at: Monotonic,
+        times: WriteTimes,
     },
     /// An append that was rejected with `Busy` or `Full` may be retried.
     Room,

@@ -31,10 +31,11 @@ pub use disk_job::{Disk, DiskJob, LogJob};
 pub use event::{
     AppendError, Appended, Body, ColdSource, CopyError, LaneRead, LoadId, Located, LogEvent,
     LogFailure, LogSpace, Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, PartitionBounds,
-    PartitionBytes, Read, ReadId, RecoveryReport, Replayed,
+    PartitionBytes, Read, ReadId, RecoveryReport, Replayed, WriteTimes,
 };
 pub use io::{Io, OpIds};
 pub use lifecycle::{Lifecycle, Phase};
+pub use nonces::SegmentNonces;
 pub use pace::{Pace, Priority};
 pub use producer_info::ProducerInfo;
 pub use requester::Requester;

@@ -32,14 +32,18 @@ pub struct LogSettings {
     pub lanes_per_shard_max: u32,
     /// Write groups per lane that can be written or fsynced concurrently: 1 to 4.
     pub commits_in_flight: u32,
-    /// How a write group is made durable.
+    /// How a write is made durable.
     pub flush: FlushMethod,
+    /// Write operations per second that the disk of each data directory allows. 0 means the cgroup's limit, if there is one.
+    pub disk_iops: u32,
 }
 
-/// How a write group is made durable. Both methods give the same guarantee.
+/// How a write is made durable. All methods give the same guarantee.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FlushMethod {
+    /// `O_DSYNC` for a redo journal whose device has FUA or no write cache, and `fdatasync` for everything else.
+    Auto,
     /// A write, then `fdatasync`.
     Fdatasync,
     /// Files are opened with `O_DSYNC`, so a write is durable when it completes.
@@ -57,7 +61,8 @@ impl Default for LogSettings {
             lanes_per_shard: 0,
             lanes_per_shard_max: u32::from(LANES_PER_SHARD_GROWN_DEFAULT),
             commits_in_flight: WRITE_GROUPS_IN_FLIGHT_MAX as u32,
-            flush: FlushMethod::Fdatasync,
+            flush: FlushMethod::Auto,
+            disk_iops: 0,
         }
     }
 }

@@ -7,6 +7,7 @@
 //! | when a segment is dropped from the log | the removal of its file, which would otherwise look like a loss |
 //! | [`REFRESH_TICKS`] after the durable end or the vote has changed, or startup has found more than the manifest records | nothing |
 //! | [`SCRUB_REFRESH`] after the scrub has advanced | nothing |
+//! | when the log attaches to the redo journal, or detaches from it | the first fragment, or a repair. Entries meanwhile bypass the journal |
 //! | at shutdown | the end of shutdown |
 //!
 //! So no acknowledgment waits for the manifest. A missing or damaged manifest is simply rewritten.
@@ -19,6 +20,7 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
+use super::attachment::Attachment;
 use super::segments::Segments;
 use crate::format::manifest::Manifest;
 use crate::format::name;
@@ -33,7 +35,7 @@ const REFRESH_TICKS: u64 = 5;
 /// Longest time for which the manifest lags behind the scrub's position. The interval is long, so that an idle log
 /// rarely writes. A crash loses at most this much scrub work.
 const SCRUB_REFRESH: Nanos = Nanos::from_secs(300);
-const READ_ATTEMPTS: u8 = 4;
+pub const READ_ATTEMPTS: u8 = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FileState {
@@ -68,6 +70,7 @@ pub struct ManifestFile {
     due_at: Monotonic,
     /// The first lost file that this startup detected.
     lost_file: Option<LostFile>,
+    attachment: Attachment,
 }
 
 impl ManifestFile {
@@ -80,6 +83,7 @@ impl ManifestFile {
             are_segments_changed: false,
             due_at: Monotonic::NEVER,
             lost_file: None,
+            attachment: Attachment::default(),
         }
     }
 
@@ -102,6 +106,33 @@ impl ManifestFile {
 
     pub fn lost_file(&self) -> Option<LostFile> {
         self.lost_file
+    }
+
+    #[inline]
+    pub fn attachment(&self) -> &Attachment {
+        &self.attachment
+    }
+
+    /// Begins to use the journal with this id, unless there is no manifest that could record it.
+    pub fn attach(&mut self, journal: u64, is_single_replica: bool) {
+        if matches!(self.file, FileState::Open(_)) {
+            self.attachment.attach(journal, is_single_replica);
+            self.due_at = Monotonic(0);
+        }
+    }
+
+    pub fn on_fragments_stored(&mut self, replay_from: u64) {
+        self.attachment.on_fragments_stored(replay_from);
+    }
+
+    /// Stops using the journal. `stored_journal_end` is `None` while any fragment is not stored in a segment, and then a
+    /// journal position after all of them.
+    pub fn leave_journal(&mut self, stored_journal_end: Option<u64>) {
+        self.attachment.drain();
+        if let Some(end) = stored_journal_end.filter(|_| self.attachment.is_draining()) {
+            self.attachment.detach(end);
+            self.due_at = Monotonic(0);
+        }
     }
 
     /// Called after recovery has compared the segments with the manifest. `lost_file` is set if the comparison showed
@@ -209,8 +240,10 @@ impl ManifestFile {
                 .set_segments(sealed.chain(active.map(|active| active.sequence..=active.sequence)));
         }
 
-        // Without an active segment the log has accepted nothing new, so the stored values stay.
+        // Without an active segment the log has accepted nothing new, so the stored values stay. This includes the mark
+        // of a lost journal.
         if active.is_some() {
+            content.journal = self.attachment.mark();
             content.durable_end = tail.durable_end;
             content.accepted = if config.replicated { replica.accepted() } else { tail.epoch };
         }
@@ -248,11 +281,13 @@ impl ManifestFile {
                 self.file = file;
                 self.is_stored = found.is_some();
                 self.content = found.unwrap_or_default();
+                self.attachment = Attachment::after_start(self.content.journal);
                 return true;
             }
             Some(Outcome::Stored(file)) => {
                 self.file = FileState::Open(file);
                 self.is_stored = true;
+                self.attachment.on_manifest_stored(self.content.journal);
             }
             Some(Outcome::NoSpace) => {
                 self.file = FileState::AwaitingSpace;
@@ -286,17 +321,11 @@ async fn create(
     lane: LaneId,
     block: Vec<u8>,
 ) -> Result<Outcome, LogFailure> {
-    let create_empty = async {
-        disk.make_folder(name::manifests(directory)).await?;
-        // The load may have found a file that was too short.
-        disk.remove(name::manifest(directory, lane)).await?;
-        disk.create(name::manifest(directory, lane), BLOCK_BYTES as u64).await
-    };
-    let file = match create_empty.await {
-        // Retry later instead of failing. The log must start even on a full disk, because only a running log can free
-        // space.
-        Err(DiskError::Full | DiskError::Resources) => return Ok(Outcome::NoSpace),
-        created => created?,
+    // The load may have found a file that was too short. Without space, retry later instead of failing: the log must
+    // start even on a full disk, because only a running log can free space.
+    let (folder, path) = (name::manifests(directory), name::manifest(directory, lane));
+    let Some(file) = disk.replace(folder, path, BLOCK_BYTES as u64).await? else {
+        return Ok(Outcome::NoSpace);
     };
 
     store(&disk, file, block).await?;

@@ -14,6 +14,7 @@
 //! Read `segments` first.
 
 pub mod active_index;
+pub mod attachment;
 pub mod footer;
 pub mod manifest;
 pub mod part_reader;

@@ -35,8 +35,6 @@ pub struct Spare {
     pub sequence: u64,
     pub file: FileId,
     pub file_bytes: u64,
-    /// Number of bytes at the start of the file that were written during its previous use.
-    pub written_bytes: u64,
     /// The file is removed if it has not been reused by this time.
     pub kept_until: Monotonic,
 }
@@ -108,8 +106,6 @@ pub struct Prepared {
     /// Whether the segment was allocated from the disk reserve. If so, producers' batches may use it only after a
     /// regular segment has become available as well.
     pub is_reserved: bool,
-    /// Bytes at the start of the file that need no zero-filling, since they were written before.
-    pub written_bytes: u64,
 }
 
 /// Prepares the next segment, and keeps expired files for reuse.
@@ -145,7 +141,6 @@ impl Preparer {
                 file_bytes: 0,
                 nonce: 0,
                 is_reserved: false,
-                written_bytes: 0,
             },
             bytes_wanted: 0,
             bytes_least: 0,
@@ -337,16 +332,14 @@ impl Preparer {
         };
         self.next.is_reserved = false;
 
-        // A reused file needs no new space, and its written blocks need no zero-filling.
+        // A reused file needs no new space, and overwriting its blocks changes no file system metadata.
         if let Some(spare) = self.spares.pop_if(|largest| largest.file_bytes >= least) {
             self.next.file_bytes = spare.file_bytes;
-            self.next.written_bytes = spare.written_bytes;
             common.counters.segments_recycled += 1;
             return self.begin_writing(common, io, header, Some(spare));
         }
 
         self.next.file_bytes = least;
-        self.next.written_bytes = WRITE_GROUPS_START;
         let LogConfig { directory, lane, reserve_bytes, .. } = common.config;
         let leftover = name::preparation(directory, lane, self.next.sequence);
         self.job.start(common, io, Purpose::Prepare, async move |disk: Disk| {

@@ -46,7 +46,7 @@ pub struct ActiveSegment {
     /// File position of the next write group.
     pub position: u64,
     /// File position just after the last durable write group.
-    pub durable_position: u64,
+    pub stored_position: u64,
     pub write_groups: u64,
     pub first_lsn: Lsn,
     /// Append time of the last entry.
@@ -99,7 +99,7 @@ impl ActiveSegment {
             file_bytes,
             nonce,
             position: WRITE_GROUPS_START,
-            durable_position: WRITE_GROUPS_START,
+            stored_position: WRITE_GROUPS_START,
             write_groups: 0,
             first_lsn,
             time_last: 0,

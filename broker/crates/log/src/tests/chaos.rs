@@ -129,7 +129,7 @@ fn run(seed: u64) {
                         expected.pending.push((appended.lsn.0, partition, offset, tag, len));
                     }
                 }
-                6 if rig.log.wants_turn() => rig.call(|log, io| log.on_turn(io)),
+                6 if rig.log.wants_turn(false) => rig.call(|log, io| log.on_turn(io, None)),
                 _ => {
                     rig.now.monotonic.0 += random.below(200_000_000);
                     rig.call(|log, io| log.on_wake(io));

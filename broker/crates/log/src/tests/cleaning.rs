@@ -149,7 +149,7 @@ fn power_cut_after_any_disk_request_of_the_cleaner_keeps_the_survivors_once() {
     rig.log.delete_before(P, Offset(100));
     for _ in 0..600 {
         rig.now.monotonic.0 += 1_000_000;
-        rig.call(|log, io| log.on_turn(io));
+        rig.call(|log, io| log.on_turn(io, None));
         if !rig.requests.is_empty() {
             rig.complete(|_| true);
             let mut again = Rig::started(config(), rig.disk.after_power_cut(|_, _| false));

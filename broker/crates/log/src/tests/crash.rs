@@ -35,7 +35,7 @@ fn in_flight() -> (Rig, Vec<u64>) {
     let mut positions = Vec::new();
     for tag in 1..4 {
         rig.append(P, &body(tag, 500)).unwrap();
-        rig.call(|log, io| log.on_turn(io));
+        rig.call(|log, io| log.on_turn(io, None));
         let written = rig.complete(|request| matches!(request, DiskRequest::Write { .. }));
         let DiskRequest::Write { position, .. } = written else { unreachable!() };
         positions.push(position);

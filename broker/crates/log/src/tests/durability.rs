@@ -23,21 +23,19 @@ fn append_is_durable_only_after_write_and_flush() {
     assert_eq!((appended.base_offset, appended.epoch.0), (Offset(0), 1));
     assert!(rig.requests.is_empty(), "a turn comes first, so that others can join");
     rig.now.monotonic = Monotonic(40);
-    rig.call(|log, io| log.on_turn(io));
+    rig.call(|log, io| log.on_turn(io, None));
     assert_eq!(rig.requests.len(), 1);
     rig.now.monotonic = Monotonic(50);
     rig.complete(is_write);
     assert_eq!(rig.durable(), [0; 0]);
     rig.now.monotonic = Monotonic(70);
     rig.complete(is_flush);
-    let [LogEvent::Durable { through, write_submitted_at, write_done_at, flush_done_at }] =
-        rig.events[..]
-    else {
+    let [LogEvent::Durable { through, times }] = rig.events[..] else {
         panic!("{:?}", rig.events);
     };
     assert_eq!(through, appended.lsn);
-    assert_eq!(write_submitted_at, Monotonic(40));
-    assert_eq!((write_done_at, flush_done_at), (Monotonic(50), Monotonic(70)));
+    assert_eq!(times.submitted_at, Monotonic(40));
+    assert_eq!((times.written_at, times.durable_at), (Monotonic(50), Monotonic(70)));
     assert_eq!(rig.log.partition(P).unwrap().high_watermark, Offset(1));
 }
 
@@ -46,15 +44,15 @@ fn appends_gather_in_one_write_group_while_another_is_in_flight() {
     let mut rig = Rig::fresh();
     rig.events.clear();
     rig.append(P, &body(1, 100)).unwrap();
-    rig.call(|log, io| log.on_turn(io));
+    rig.call(|log, io| log.on_turn(io, None));
     let commits = rig.log.counters().commits;
     for tag in 0..20 {
         rig.append(Q, &body(tag, 100)).unwrap();
-        assert!(!rig.log.wants_turn(), "less than gather_bytes, and one in flight");
+        assert!(!rig.log.wants_turn(false), "less than gather_bytes, and one in flight");
     }
     rig.complete(is_write);
     rig.complete(is_flush);
-    assert!(rig.log.wants_turn());
+    assert!(rig.log.wants_turn(false));
     rig.run();
     assert_eq!(rig.log.counters().commits, commits + 1);
     assert_eq!(rig.log.partition(Q).unwrap().high_watermark, Offset(20));
@@ -65,18 +63,17 @@ fn held_write_group_takes_awaited_entries_and_is_written_at_its_deadline() {
     let mut rig = Rig::fresh();
     let first = rig.log.next_lsn();
     rig.append(P, &body(1, 100)).unwrap();
-    assert!(rig.log.is_small_write_group_due());
 
     let due = Monotonic(rig.now.monotonic.0 + 1_000);
-    rig.log.hold_write_group(Some(due));
+    rig.log.hold_small_write(due);
     rig.append(Q, &body(2, 100)).unwrap();
-    assert!(!rig.log.wants_turn());
+    assert!(!rig.log.wants_turn(false));
     assert!(!rig.log.is_lingering(first), "followers must flush these entries at once");
     assert!(rig.log.next_deadline().unwrap() <= due);
 
     rig.now.monotonic = due;
     rig.call(|log, io| log.on_wake(io));
-    assert!(rig.log.wants_turn());
+    assert!(rig.log.wants_turn(false));
 }
 
 #[test]
@@ -86,20 +83,20 @@ fn unawaited_entries_linger_until_their_size_or_time_limit() {
     let mut rig = Rig::started(config, Disk::new());
     let commits = rig.log.counters().commits;
     rig.append_unawaited(P, &body(1, 100)).unwrap();
-    assert!(!rig.log.wants_turn());
+    assert!(!rig.log.wants_turn(false));
     let due = rig.now.monotonic + wait;
     assert!(rig.log.next_deadline().unwrap() <= due);
     rig.now.monotonic = Monotonic(due.0 - 1);
     rig.call(|log, io| log.on_wake(io));
-    assert!(!rig.log.wants_turn());
+    assert!(!rig.log.wants_turn(false));
     rig.now.monotonic = due;
     rig.call(|log, io| log.on_wake(io));
-    assert!(rig.log.wants_turn(), "old enough");
+    assert!(rig.log.wants_turn(false), "old enough");
     rig.run();
     assert_eq!(rig.log.counters().commits, commits + 1);
 
     let mut appended = 0;
-    while !rig.log.wants_turn() {
+    while !rig.log.wants_turn(false) {
         rig.append_unawaited(P, &body(2, 1000)).unwrap();
         appended += 1000;
     }
@@ -108,11 +105,11 @@ fn unawaited_entries_linger_until_their_size_or_time_limit() {
 
     rig.append_unawaited(P, &body(3, 100)).unwrap();
     rig.append(Q, &body(4, 100)).unwrap();
-    assert!(rig.log.wants_turn(), "somebody waits for one of them");
+    assert!(rig.log.wants_turn(false), "somebody waits for one of them");
     rig.run();
     rig.append_unawaited(P, &body(5, 100)).unwrap();
     rig.log.flush_now();
-    assert!(rig.log.wants_turn(), "somebody has come");
+    assert!(rig.log.wants_turn(false), "somebody has come");
 }
 
 #[test]
@@ -121,9 +118,9 @@ fn writes_that_complete_out_of_order_are_acknowledged_in_order() {
     let mut rig = Rig::started(config, Disk::new());
     rig.events.clear();
     let first = rig.append(P, &body(1, 100)).unwrap().lsn;
-    rig.call(|log, io| log.on_turn(io));
+    rig.call(|log, io| log.on_turn(io, None));
     let second = rig.append(P, &body(2, 100)).unwrap().lsn;
-    rig.call(|log, io| log.on_turn(io));
+    rig.call(|log, io| log.on_turn(io, None));
     assert_eq!(rig.requests.iter().filter(|(_, request)| is_write(request)).count(), 2);
     let later = rig.requests.back().unwrap().1.clone();
     rig.complete(|request| *request == later);
@@ -144,7 +141,7 @@ fn full_pipeline_refuses_appends_and_reports_room_later() {
     let mut rig = Rig::started(config, Disk::new());
     for tag in 0..2 {
         rig.append(P, &body(tag, 100)).unwrap();
-        rig.call(|log, io| log.on_turn(io));
+        rig.call(|log, io| log.on_turn(io, None));
     }
     rig.append(P, &body(3, 600 << 10)).unwrap();
     rig.events.clear();

@@ -56,7 +56,7 @@ fn write_group_is_sent_to_followers_before_it_is_durable() {
     leader.append(P, &body(1, 100)).unwrap();
     leader.append(P, &body(2, 100)).unwrap();
     assert_eq!(leader.copies(Lsn(1), 1_000), Err(LaneRead::AtEnd), "no write group has it");
-    leader.call(|log, io| log.on_turn(io));
+    leader.call(|log, io| log.on_turn(io, None));
     let (end, both) = leader.copies(Lsn(1), 1_000).unwrap();
     assert_eq!((end, leader.log.durable_end()), (Lsn(3), Lsn(1)));
     let (end, first) = leader.copies(Lsn(1), 1).unwrap();

@@ -212,7 +212,7 @@ fn entry_still_in_flight_when_its_segment_was_sealed_is_not_served() {
         let mut rolls = Vec::new();
         for tag in durable..durable + 3 {
             rig.append(P, &body(tag, 3_000)).unwrap();
-            rig.call(|log, io| log.on_turn(io));
+            rig.call(|log, io| log.on_turn(io, None));
             rolls.push(rig.log.counters().rolls);
             while rig.requests.iter().any(|(_, request)| is_write(request)) {
                 rig.complete(is_write);
@@ -279,12 +279,12 @@ fn read_after_the_files_are_closed_fails_without_reporting_corruption() {
     loop {
         let answer = rig.call(|log, io| log.read(io, (P, 0), Offset(3), 5_000, &mut pieces));
         assert_eq!(answer, Read::Failed, "after {closing} requests of the stop");
-        if rig.requests.is_empty() && !rig.log.wants_turn() {
+        if rig.requests.is_empty() && !rig.log.wants_turn(false) {
             break;
         }
         closing += 1;
-        if rig.log.wants_turn() {
-            rig.call(|log, io| log.on_turn(io));
+        if rig.log.wants_turn(false) {
+            rig.call(|log, io| log.on_turn(io, None));
         } else {
             rig.complete(|_| true);
         }

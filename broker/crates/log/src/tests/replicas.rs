@@ -194,8 +194,8 @@ impl World {
             }
             9..12 => {
                 let rig = &mut self.rigs[at];
-                if rig.log.wants_turn() {
-                    rig.call(|log, io| log.on_turn(io));
+                if rig.log.wants_turn(false) {
+                    rig.call(|log, io| log.on_turn(io, None));
                 }
             }
             12..14 if at != leader => match self.follows[at] {

@@ -191,9 +191,6 @@ impl Disk {
                 }
                 self.write(*file, *position, bytes)
             }
-            DiskRequest::Zero { file, position, len } => {
-                self.write(*file, *position, vec![0; *len as usize])
-            }
             DiskRequest::Flush { file } => {
                 if self.fail_flushes {
                     return DiskDone::Failed(DiskError::Io);
@@ -319,8 +316,8 @@ impl Rig {
     /// Runs the log until it can make no more progress without time passing or new appends.
     pub fn run(&mut self) {
         for _ in 0..100_000 {
-            if self.log.wants_turn() {
-                self.call(|log, io| log.on_turn(io));
+            if self.log.wants_turn(false) {
+                self.call(|log, io| log.on_turn(io, None));
             } else if !self.requests.is_empty() {
                 self.complete(|_| true);
             } else {

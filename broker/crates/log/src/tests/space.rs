@@ -31,7 +31,6 @@ fn segment_name_is_durable_before_its_first_write_group_is_written() {
             DiskRequest::Flush { .. } => "flush",
             DiskRequest::Rename { .. } => "name",
             DiskRequest::SyncFolder { .. } => "sync",
-            DiskRequest::Zero { .. } => "zero",
             _ => "other",
         });
         if rig.events.iter().any(|event| matches!(event, LogEvent::Recovered(_))) {
@@ -405,36 +404,6 @@ fn stop_at_any_moment_of_a_start_on_a_full_disk_ends_the_log() {
     }
 }
 
-#[test]
-fn active_segment_is_zeroed_ahead_only_for_small_write_groups() {
-    for (len, count, fills) in [(100, 700, true), (200 << 10, 60, false)] {
-        let mut config = config();
-        config.segment_bytes = 16 << 20;
-        config.segment_bytes_first = 8 << 20;
-        config.body_bytes_max = 256 << 10;
-        let mut rig = Rig::started(config, Disk::new());
-        // These write groups set the moving average.
-        rig.commit_each(P, 0..40, len);
-        let before = rig.log.counters().clone();
-        rig.commit_each(P, 0..count, len);
-        let after = rig.log.counters();
-        if !fills {
-            assert_eq!(after.bytes_fill, before.bytes_fill);
-            assert!(after.rolls > before.rolls);
-        } else {
-            let filled = after.bytes_fill - before.bytes_fill;
-            let committed = 700 * 4096;
-            assert!(
-                after.bytes_fill > committed + 40 * 4096,
-                "zeros stay ahead: {}",
-                after.bytes_fill
-            );
-            assert!(filled.abs_diff(committed) < 1 << 20, "{filled} for {committed}");
-        }
-        rig.stop();
-    }
-}
-
 fn rooms(rig: &Rig) -> usize {
     rig.events.iter().filter(|event| matches!(event, LogEvent::Room)).count()
 }
@@ -456,7 +425,7 @@ fn append_refused_as_busy_on_a_full_disk_is_then_refused_as_full() {
         // Writes no longer complete, so write groups stay in flight.
         let refused = loop {
             match rig.append(P, &body(tag, 3_000)) {
-                Ok(_) if rig.log.wants_turn() => rig.call(|log, io| log.on_turn(io)),
+                Ok(_) if rig.log.wants_turn(false) => rig.call(|log, io| log.on_turn(io, None)),
                 Ok(_) => {}
                 Err(error) => break error,
             }
@@ -482,75 +451,6 @@ fn append_refused_as_busy_on_a_full_disk_is_then_refused_as_full() {
     assert!(is_met);
 }
 
-fn is_zero(request: &DiskRequest) -> bool {
-    matches!(request, DiskRequest::Zero { .. })
-}
-
-/// A log with 1 MiB segments, whose disk completes every request except one step of zero-filling.
-fn rig_with_hung_zeros() -> Rig {
-    let bytes = 1 << 20;
-    let config = LogConfig {
-        segment_bytes: bytes,
-        segment_bytes_first: bytes,
-        body_bytes_max: 900 << 10,
-        ..config()
-    };
-    let mut rig = Rig::started(config, Disk::new());
-    while rig.requests.is_empty() {
-        rig.append(P, &body(1, 100)).unwrap();
-        run_except_zeros(&mut rig);
-    }
-    rig
-}
-
-fn run_except_zeros(rig: &mut Rig) {
-    loop {
-        if rig.log.wants_turn() {
-            rig.call(|log, io| log.on_turn(io));
-        } else if rig.requests.iter().all(|(_, request)| is_zero(request)) {
-            return;
-        } else {
-            rig.complete(|request| !is_zero(request));
-        }
-    }
-}
-
-#[test]
-fn write_group_that_reaches_zeros_in_flight_waits_for_them() {
-    let mut rig = rig_with_hung_zeros();
-    let commits = rig.log.counters().commits;
-    rig.append(P, &body(1, 400 << 10)).unwrap();
-    run_except_zeros(&mut rig);
-    assert_eq!(rig.log.counters().commits, commits);
-    rig.run();
-    assert_eq!(rig.log.counters().commits, commits + 1);
-    rig.stop();
-}
-
-#[test]
-fn roll_waits_for_zeros_in_flight() {
-    let mut rig = rig_with_hung_zeros();
-    while rig.log.counters().bytes_fill < 600 << 10 {
-        rig.complete(is_zero);
-        while rig.requests.is_empty() {
-            rig.append(P, &body(1, 100)).unwrap();
-            run_except_zeros(&mut rig);
-        }
-    }
-    let large = body(1, 890 << 10);
-    assert_eq!(rig.append(P, &large), Err(AppendError::Busy));
-    assert!(rig.log.awaited_segment().is_some(), "the leader must notice a disk that hangs");
-    rig.events.clear();
-    rig.call(|log, io| log.on_wake(io));
-    assert_eq!(rooms(&rig), 0);
-    rig.complete(is_zero);
-    assert_eq!(rooms(&rig), 1);
-    rig.append(P, &large).unwrap();
-    assert_eq!(rig.log.counters().rolls, 1);
-    rig.run();
-    rig.stop();
-}
-
 /// Appends a log start while the last write groups are in flight, and seals its segment before the log start is
 /// durable. Returns false if that did not happen with `fill` write groups before it.
 fn log_start_reported_before_a_roll(fill: u32) -> bool {
@@ -568,7 +468,7 @@ fn log_start_reported_before_a_roll(fill: u32) -> bool {
     }
     let mut tag = fill;
     while rig.append(P, &body(tag, 7_000)).is_ok() {
-        rig.call(|log, io| log.on_turn(io));
+        rig.call(|log, io| log.on_turn(io, None));
         tag += 1;
     }
     let was_sealed = rig.log.counters().rolls > rolls && rig.log.durable_end() < reported_at;

@@ -12,8 +12,10 @@ use corelog_protocol::batch::BATCH_HEADER_BYTES;
 use corelog_protocol::entry::entry_bytes;
 
 use crate::Log;
+use crate::redo::RedoJournal;
 use crate::step::{AppendError, Appended, Body, Io, NewEntry, Phase};
 use crate::store::reserve::{ReserveAccess, is_reserve_spent};
+use crate::write::writer::Due;
 
 impl Log {
     /// Appends an entry to the open write group, copying the body once. The shard must call `on_turn` afterwards.
@@ -92,33 +94,49 @@ impl Log {
         Ok(())
     }
 
-    /// Called when the shard has handled this pass's input. Writes the open write group if it is due, or offers it to
-    /// followers.
-    pub fn on_turn(&mut self, io: &mut Io<'_>) {
-        if self.common.failure.is_none() && self.writer.is_write_due(&self.common.config) {
-            self.appender().write_write_group(io);
-        } else {
-            self.writer.extend_offer();
+    /// Called when the shard has handled this pass's input. If the pending entries are due, adds them to `journal` or
+    /// writes their write group. Otherwise offers them to followers. `journal` is the redo journal of this shard in the
+    /// log's data directory, if there is one.
+    pub fn on_turn(&mut self, io: &mut Io<'_>, mut journal: Option<&mut RedoJournal>) {
+        if self.due() == Due::Fragment
+            && let Some(journal) = journal.as_mut().filter(|journal| !journal.is_writing())
+        {
+            self.add_fragment(io, journal);
         }
+        if self.due() == Due::WriteGroup {
+            self.appender().write_write_group(io);
+            journal.inspect(|journal| self.consider_attaching(journal));
+        }
+        self.writer.extend_offer();
         self.advance(io);
     }
 
-    /// Whether `on_turn` has work to do, in which case the shard requests `Effect::Turn`.
     #[inline]
-    pub fn wants_turn(&self) -> bool {
-        self.common.failure.is_none()
-            && (self.writer.is_offer_due() || self.writer.is_write_due(&self.common.config))
+    fn due(&self) -> Due {
+        match self.common.failure {
+            None => self.writer.due(&self.common.config, self.manifest.attachment().is_attached()),
+            Some(_) => Due::Nothing,
+        }
     }
 
-    /// True if `on_turn` would write a small write group, and no other group is in flight.
+    /// Whether `on_turn` has work to do, in which case the shard requests `Effect::Turn`. While `is_journal_writing`, a
+    /// fragment has to wait.
     #[inline]
-    pub fn is_small_write_group_due(&self) -> bool {
-        self.common.failure.is_none() && self.writer.is_small_write_group_due(&self.common.config)
+    pub fn wants_turn(&self, is_journal_writing: bool) -> bool {
+        match self.due() {
+            Due::WriteGroup => true,
+            Due::Fragment if !is_journal_writing => true,
+            Due::Fragment | Due::Nothing => {
+                self.common.failure.is_none() && self.writer.is_offer_due()
+            }
+        }
     }
 
-    /// Keeps the current write group open until this time, or until the group is large. `None` releases the hold.
-    pub fn hold_write_group(&mut self, until: Option<Monotonic>) {
-        self.writer.hold_write_group(until);
+    /// If the next turn would make a small write, delays that write until this time, or until it is large.
+    pub fn hold_small_write(&mut self, until: Monotonic) {
+        if self.due() != Due::Nothing {
+            self.writer.hold_pending(until);
+        }
     }
 
     /// Called when a client starts waiting for an entry in the open write group, so that the group stops lingering.

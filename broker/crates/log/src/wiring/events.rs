@@ -41,7 +41,6 @@ impl Log {
                 self.writer.on_flush_done(flush);
                 self.advance_durable(io);
             }
-            Purpose::ZeroFill => self.writer.on_zeros_done(common, &done),
             Purpose::Prepare => self.on_preparation_done(io, done),
             Purpose::Footer => self.segments.on_footer_done(common, io, done),
             Purpose::Retention => {
@@ -92,7 +91,11 @@ impl Log {
     fn advance_durable(&mut self, io: &mut Io<'_>) {
         let Self { tail, segments, partitions, .. } = self;
         self.writer.advance_durable(&mut self.common, io, tail, segments, partitions);
-        self.manifest.on_progress(&self.common.config, io.now.monotonic);
+        self.on_durable_end_moved(io.now.monotonic);
+    }
+
+    pub(super) fn on_durable_end_moved(&mut self, now: Monotonic) {
+        self.manifest.on_progress(&self.common.config, now);
         if self.lifecycle.is_opening() {
             self.complete_start();
         }
@@ -212,6 +215,7 @@ impl Log {
         if self.common.failure.is_none() && self.lifecycle.is_recovered() {
             self.writer.advance_linger(io.now.monotonic);
             self.writer.submit_flushes(&mut self.common, io);
+            self.advance_detaching(io);
             if !self.lifecycle.is_closing() {
                 self.advance_segments(io);
                 // The manifest comes last, so that one write records all segment changes.
@@ -227,7 +231,7 @@ impl Log {
             self.advance_tier(io);
         }
 
-        let is_ready = self.writer.is_ready(&self.common.config, &self.segments);
+        let is_ready = self.writer.has_room(&self.common.config);
         if self.refused.take_retry(&self.common, &self.segments, is_ready) {
             self.common.events.push_back(LogEvent::Room);
             // The rejected entries may have included the log's own log start entry, so run a tick now to retry that
@@ -260,14 +264,13 @@ impl Log {
             }
         }
         let Self { segments, common, writer, tail, .. } = self;
-        segments.advance_footer(common, io, |sealed| writer.has_flushed(tail, sealed));
+        segments.advance_footer(common, io, |sealed| writer.has_stored(tail, sealed));
 
         self.advance_housekeeping(io);
         if self.writer.is_padding_due(&self.common, io.now.monotonic) {
             self.appender().write_padding(io);
         }
         if self.lifecycle.is_running() {
-            self.writer.advance_zero_fill(&mut self.common, io, &self.segments);
             self.advance_scrub(io);
         }
     }

@@ -51,8 +51,8 @@ impl LaneLog for Log {
         Log::disk_state(self)
     }
 
-    fn awaited_segment(&self) -> Option<OpId> {
-        Log::awaited_segment(self)
+    fn awaited_request(&self) -> Option<OpId> {
+        Log::awaited_request(self)
     }
 
     fn has_compaction(&self) -> bool {

@@ -10,6 +10,7 @@ use crate::step::{Io, LostFile};
 impl Log {
     #[cold]
     pub(super) fn write_manifest(&mut self, io: &mut Io<'_>) {
+        self.manifest.on_fragments_stored(self.writer.replay_from());
         let content = self.manifest.next_content(
             &self.common.config,
             &self.segments,

@@ -18,6 +18,7 @@ mod manifest;
 mod memory;
 mod partitions;
 mod reads;
+mod redo;
 mod repair;
 mod replica;
 mod start;
@@ -25,6 +26,8 @@ mod status;
 mod stop;
 mod tick;
 mod transactions;
+
+pub use redo::Logs;
 
 use crate::Log;
 use crate::clean::{CleanContext, Cleaner};

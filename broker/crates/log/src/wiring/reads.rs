@@ -74,15 +74,17 @@ impl Log {
         }
         let (reads, _, mut cx) = self.reading(io);
         let answer = reads.read_partition(&mut cx, at, offset, bytes_max, pieces);
-        // A disk read fails without waiting if its client has already left.
-        self.deliver_reads(io);
+        // A disk read ends at once if its client has already left.
+        if matches!(answer, Read::Waiting(_)) {
+            self.deliver_reads(io);
+        }
         answer
     }
 
     /// The file position at which a batch's entry begins in its segment. The batch must have been read in this step.
     /// Returns `None` if the batch came from the bucket, or was found without the index.
     pub fn position_of(&self, partition: PartitionId, base: Offset) -> Option<u32> {
-        self.reads.position_of(self.writer.cache(), self.partitions.get(partition)?, base)
+        self.reads.position_of(&self.writer, self.partitions.get(partition)?, base)
     }
 
     /// Reads the bytes at these file positions in the segment that contains the given offset. The bytes are not

@@ -13,7 +13,7 @@ use crate::Log;
 use crate::format::name;
 use crate::read::ReadContext;
 use crate::repair::{Repair, RepairContext};
-use crate::step::{Io, Phase};
+use crate::step::{Io, LossKind, LostFile, Phase};
 use crate::store::segment::{IndexLocation, SealedSegment};
 
 impl Log {
@@ -88,6 +88,14 @@ impl Log {
         Some(self.file_name(in_place.or(by_rewrite)?))
     }
 
+    /// Path of a lost file, relative to the data directory. For a journal, this is its folder.
+    pub fn lost_file_name(&self, lost: LostFile) -> Box<str> {
+        match lost.kind {
+            LossKind::Journal => format!("{}/", name::JOURNALS).into(),
+            _ => self.file_name(lost.sequence),
+        }
+    }
+
     /// Path of a segment file, relative to the data directory.
     pub fn file_name(&self, sequence: u64) -> Box<str> {
         name::segment(self.common.config.directory, self.common.config.lane, sequence).relative
@@ -95,6 +103,10 @@ impl Log {
 
     pub(super) fn advance_repair(&mut self, io: &mut Io<'_>) {
         if !matches!(self.lifecycle.phase(), Phase::Dormant | Phase::Running) {
+            return;
+        }
+        // A repair must not begin until the manifest excludes the log's fragments from a replay.
+        if !self.manifest.attachment().is_detached() && self.damage.is_repair_due() {
             return;
         }
         let is_dormant = self.lifecycle.is_dormant();

@@ -149,10 +149,11 @@ impl Log {
         self.writer.sendable_end(&self.tail)
     }
 
-    /// Whether the entry is in the open write group, and that group is lingering because no client is waiting for its
-    /// fsync.
+    /// Whether the entry is lingering in the open write group, because no client is waiting for its fsync.
     pub fn is_lingering(&self, lsn: Lsn) -> bool {
-        self.writer.begun().is_some_and(|open| lsn >= open.first_lsn && open.linger_until.is_some())
+        self.writer
+            .begun()
+            .is_some_and(|open| lsn >= open.first_pending_lsn() && open.linger_until.is_some())
     }
 
     /// Whether the log is recovered but has not begun a segment since startup.
@@ -205,7 +206,6 @@ impl Log {
         let mut used = 0;
         while used < bytes.len {
             let rest = Piece { slot: bytes.slot, start: bytes.start + used, len: bytes.len - used };
-            let entries = self.writer.begun().map_or(0, |open| open.entry_count);
             let header = match self.appender().copy_entry(io, rest, may_use_reserve) {
                 Ok(header) => header,
                 Err(error) if used == 0 => return Err(error),
@@ -216,10 +216,9 @@ impl Log {
                 self.follow_decision(&header, io.memory.piece(rest));
             }
 
-            // A write group that starts with a copied entry lingers before it is written, so that more entries can
-            // accumulate. If a client is waiting, `flush_now` below cancels the linger.
+            // Copied entries linger before they are written, so that more can accumulate. If a client is waiting, `flush_now` below cancels the linger.
             if let Some(open) = self.writer.open_mut()
-                && open.entry_count > entries
+                && !header.is_local()
             {
                 open.set_linger(false, io.now.monotonic + self.common.config.linger);
             }

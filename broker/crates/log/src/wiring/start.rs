@@ -109,6 +109,7 @@ impl Log {
         self.tail = Tail {
             next_lsn: recovered.next_lsn,
             durable_end: recovered.next_lsn,
+            stored_end: recovered.next_lsn,
             epoch: recovered.epoch,
             epochs: recovered.epochs,
             append_time: recovered.append_time,
@@ -190,8 +191,7 @@ impl Log {
             // A replica's first write group holds only a local checkpoint, which has no LSN. So fsyncing that group
             // does not advance the durable LSN. Check the durable file position instead.
             let active = self.segments.active();
-            let is_begun =
-                active.is_some_and(|active| active.durable_position > WRITE_GROUPS_START);
+            let is_begun = active.is_some_and(|active| active.stored_position > WRITE_GROUPS_START);
             if self.lifecycle.phase() == Phase::Resuming && is_begun {
                 self.lifecycle.announce_resumed(&mut self.common);
             }

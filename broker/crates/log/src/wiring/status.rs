@@ -5,6 +5,7 @@ use corelog_protocol::ids::{Epoch, Lsn};
 
 use crate::Log;
 use crate::step::{LogConfig, LogCounters, LogFailure, LogSpace, Purpose};
+use crate::write::write_group::OpenWriteGroup;
 
 impl Log {
     pub fn config(&self) -> &LogConfig {
@@ -35,9 +36,9 @@ impl Log {
         self.tail.next_lsn
     }
 
-    /// LSN of the first entry in the open write group. Returns `None` if the group is empty.
-    pub fn open_write_group_first_lsn(&self) -> Option<Lsn> {
-        self.writer.begun().map(|write_group| write_group.first_lsn)
+    /// LSN of the first entry that has not been submitted to the disk, or `None` if no write group is open.
+    pub fn first_pending_lsn(&self) -> Option<Lsn> {
+        self.writer.begun().map(OpenWriteGroup::first_pending_lsn)
     }
 
     /// Every entry below this LSN is durable on this broker's disk.
@@ -65,22 +66,15 @@ impl Log {
         self.cleaner.space(&self.segments, live)
     }
 
-    /// If a rejected append is waiting for the next segment, returns the in-flight disk request that is delaying that
-    /// segment.
-    pub fn awaited_segment(&self) -> Option<OpId> {
-        // `preparation` is the request that prepares the next file, or that writes zeros into the active one. A roll
-        // has to wait in both cases.
-        self.common.preparation().filter(|_| self.refused.needs_segment())
+    /// If a rejected append is waiting for the next segment or for earlier write groups, returns the oldest disk request
+    /// that is delaying it. A write-back can hang although the redo journal has made all entries durable.
+    pub fn awaited_request(&self) -> Option<OpId> {
+        self.common.oldest_write_request().filter(|_| self.refused.needs_segment())
     }
 
     /// Whether appends are waiting for the next segment.
     pub fn is_roll_waiting(&self) -> bool {
         self.segments.needs_roll() && self.refused.needs_segment()
-    }
-
-    /// Whether a write of zeros is in flight.
-    pub fn is_zero_filling(&self) -> bool {
-        self.writer.is_zero_filling()
     }
 
     /// Whether the cleaner or the compactor has a disk request in flight.

@@ -1,4 +1,4 @@
-//! The append path. An entry gets its LSN and offset, and its body is copied once, into the open write group. The write
+//! The append path. An entry gets its LSN and offset, and its body is copied into the open write group. The write
 //! group is then written, and is durable once an fsync has covered it and all earlier write groups.
 //!
 //! In steady state, appends and write groups allocate nothing, because slots come from the pool and lists are reused.
@@ -92,10 +92,7 @@ impl Appender<'_> {
         entry: EntrySpec<'_>,
     ) -> Result<Appended, AppendError> {
         let EntrySpec { kind, partition, record_count, body, .. } = entry;
-        let body_len = match body {
-            Body::Piece(piece) | Body::Stamped(piece) => piece.len as usize,
-            Body::Bytes(bytes) => bytes.len(),
-        };
+        let body_len = body.len();
         let bytes_max = self.common.config.body_bytes_max;
         // Only the log's own entries, such as checkpoints, have `ReserveAccess::All`. They are
         // exempt from the size limit.

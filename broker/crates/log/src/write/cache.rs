@@ -1,5 +1,5 @@
 //! The tail cache keeps the slots of recent write groups, so that consumers near the end of the log need no disk reads.
-//! A write group is added when it is written. The oldest one is evicted once it is durable and the cache is over its
+//! A write group is added when it is written. The oldest one is evicted once it is stored and the cache is over its
 //! limit. The limit counts the capacity of the slots, not the bytes in them.
 //!
 //! The shard may lend idle memory to the cache. Durable write groups beyond the limit then stay as surplus until the
@@ -44,7 +44,7 @@ pub struct CachedWriteGroup {
     /// The segment that holds the write group.
     pub sequence: u64,
     pub written_at: Monotonic,
-    pub durable: bool,
+    pub is_stored: bool,
 }
 
 impl CachedWriteGroup {
@@ -75,11 +75,11 @@ impl TailCache {
         self.batches * (size_of::<CachedEntry>() + size_of::<PartitionEnd>())
     }
 
-    /// If the cache exceeds `bytes_max` and its oldest write group is durable, returns when that write group was
+    /// If the cache exceeds `bytes_max` and its oldest write group is stored, returns when that write group was
     /// written.
     pub fn oldest_surplus(&self, bytes_max: usize) -> Option<Monotonic> {
         let oldest = self.write_groups.front()?;
-        (oldest.durable && self.bytes > bytes_max).then_some(oldest.written_at)
+        (oldest.is_stored && self.bytes > bytes_max).then_some(oldest.written_at)
     }
 
     /// Number of the next write group.
@@ -115,14 +115,14 @@ impl TailCache {
         self.write_groups.get_mut(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
-    /// Removes the oldest write group if it is durable and `is_due` returns true. `is_due` is also passed the cache's
+    /// Removes the oldest write group if it is stored and `is_due` returns true. `is_due` is also passed the cache's
     /// size in bytes.
     pub fn evict_if(
         &mut self,
         is_due: impl Fn(usize, &CachedWriteGroup) -> bool,
     ) -> Option<CachedWriteGroup> {
         let oldest = self.write_groups.front()?;
-        let may_go = oldest.durable && is_due(self.bytes, oldest);
+        let may_go = oldest.is_stored && is_due(self.bytes, oldest);
         if !may_go {
             return None;
         }

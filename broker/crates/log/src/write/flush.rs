@@ -1,8 +1,8 @@
-//! The fsync rule: which write groups an fsync covers, and when the durable LSN may advance. This module knows nothing
+//! The fsync rule: which write groups an fsync covers, and when the stored end may advance. This module knows nothing
 //! about slots or disks, so that its tests can prove the rule.
 //!
-//! A write group goes through `Writing → Written → Flushing → Durable`. An fsync of a file covers exactly those write
-//! groups in the file that were `Written` when the fsync was issued. Write groups complete in order: the durable LSN
+//! A write group goes through `Writing → Written → Flushing → Stored`. An fsync of a file covers exactly those write
+//! groups in the file that were `Written` when the fsync was issued. Write groups complete in order: the stored end
 //! advances over a contiguous prefix, even when the segment rolls and two files are being fsynced.
 
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ enum Stage {
     Written,
     /// Number of the fsync that covers the write group.
     Flushing(u64),
-    Durable,
+    Stored,
 }
 
 /// A write group in the pipeline.
@@ -36,20 +36,30 @@ struct Flight {
     /// LSN after the last entry.
     end_lsn: Lsn,
     stage: Stage,
+    journaled: Journaled,
     write_submitted_at: Monotonic,
     write_done_at: Monotonic,
 }
 
-/// A write group that is durable, as are all earlier ones.
+/// How much of a write group is in the redo journal.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Journaled {
+    /// Journal position of the group's first fragment, if it has any.
+    pub first_fragment: Option<u64>,
+    /// True if the fragments contain the whole group, so that no acknowledgment waits for the group's own fsync.
+    pub is_whole: bool,
+}
+
+/// A write group that is durable in its segment, as are all earlier ones.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Durable {
+pub struct Stored {
     pub number: u64,
     pub end_lsn: Lsn,
     pub write_submitted_at: Monotonic,
     pub write_done_at: Monotonic,
 }
 
-/// The write groups that are not yet durable, oldest first, and the fsyncs in flight.
+/// The write groups that are not yet stored, oldest first, and the fsyncs in flight.
 #[derive(Debug, Default)]
 pub struct Pipeline {
     flights: VecDeque<Flight>,
@@ -75,8 +85,27 @@ impl Pipeline {
         self.flights.is_empty()
     }
 
+    /// Number of write groups with bytes that only their own fsync makes durable.
+    #[inline]
+    pub fn unjournaled_len(&self) -> usize {
+        self.flights.iter().filter(|flight| !flight.journaled.is_whole).count()
+    }
+
+    /// Journal position of the oldest fragment of these write groups.
+    #[inline]
+    pub fn oldest_fragment(&self) -> Option<u64> {
+        self.flights.iter().find_map(|flight| flight.journaled.first_fragment)
+    }
+
     /// Called when a write group's write has been submitted.
-    pub fn on_write_submitted(&mut self, number: u64, file: FileId, end_lsn: Lsn, at: Monotonic) {
+    pub fn on_write_submitted(
+        &mut self,
+        number: u64,
+        file: FileId,
+        end_lsn: Lsn,
+        journaled: Journaled,
+        at: Monotonic,
+    ) {
         assert!(self.flights.len() < WRITE_GROUPS_IN_FLIGHT_MAX);
         if let Some(last) = self.flights.back() {
             assert!(last.number < number);
@@ -89,6 +118,7 @@ impl Pipeline {
             file,
             end_lsn,
             stage: Stage::Writing,
+            journaled,
             write_submitted_at: at,
             write_done_at,
         });
@@ -101,11 +131,11 @@ impl Pipeline {
         flight.stage = Stage::Written;
         flight.write_done_at = at;
         if is_planted(Bug::AckBeforeFlush) {
-            flight.stage = Stage::Durable;
+            flight.stage = Stage::Stored;
         }
     }
 
-    /// True if this file has a write group that is not yet durable.
+    /// True if this file has a write group that is not yet stored.
     pub fn is_in_flight(&self, file: FileId) -> bool {
         self.flights.iter().any(|flight| flight.file == file)
     }
@@ -115,7 +145,7 @@ impl Pipeline {
         if self.flushes.len() == FLUSHES_IN_FLIGHT_MAX {
             return None;
         }
-        let is_covered = |stage| matches!(stage, Stage::Flushing(_) | Stage::Durable);
+        let is_covered = |stage| matches!(stage, Stage::Flushing(_) | Stage::Stored);
         let oldest = self.flights.iter().find(|flight| !is_covered(flight.stage))?;
         if oldest.stage != Stage::Written {
             return None;
@@ -137,15 +167,15 @@ impl Pipeline {
         self.flushes.swap_remove(at.expect("a flush completes once"));
         for flight in &mut self.flights {
             if flight.stage == Stage::Flushing(flush) {
-                flight.stage = Stage::Durable;
+                flight.stage = Stage::Stored;
             }
         }
     }
 
-    /// Pops the oldest write group, once it is durable.
-    pub fn pop_durable(&mut self) -> Option<Durable> {
-        let flight = self.flights.pop_front_if(|flight| flight.stage == Stage::Durable)?;
-        Some(Durable {
+    /// Pops the oldest write group, once it is stored.
+    pub fn pop_stored(&mut self) -> Option<Stored> {
+        let flight = self.flights.pop_front_if(|flight| flight.stage == Stage::Stored)?;
+        Some(Stored {
             number: flight.number,
             end_lsn: flight.end_lsn,
             write_submitted_at: flight.write_submitted_at,
@@ -165,13 +195,13 @@ mod tests {
     fn pipeline(write_groups: &[(u64, FileId)]) -> Pipeline {
         let mut pipeline = Pipeline::new();
         for (number, file) in write_groups {
-            pipeline.on_write_submitted(*number, *file, Lsn(10 * number), T);
+            pipeline.on_write_submitted(*number, *file, Lsn(10 * number), Journaled::default(), T);
         }
         pipeline
     }
 
     fn popped(pipeline: &mut Pipeline) -> Vec<u64> {
-        std::iter::from_fn(|| pipeline.pop_durable()).map(|durable| durable.number).collect()
+        std::iter::from_fn(|| pipeline.pop_stored()).map(|durable| durable.number).collect()
     }
 
     #[test]

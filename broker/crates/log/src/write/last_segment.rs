@@ -30,7 +30,7 @@ impl LastSegment {
             Self::NotWanted => {}
             Self::WriteFooters => {
                 let Appender { common, segments, writer, tail, .. } = appender;
-                segments.advance_footer(common, io, |sealed| writer.has_flushed(tail, sealed));
+                segments.advance_footer(common, io, |sealed| writer.has_stored(tail, sealed));
             }
             // Shutdown never waits for free space.
             _ if appender.segments.preparer.is_full() => {}

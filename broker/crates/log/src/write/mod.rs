@@ -20,7 +20,6 @@ mod roll;
 mod room;
 pub mod write_group;
 pub mod writer;
-pub mod zero_fill;
 
 use refused::RefusedAppends;
 use writer::Writer;

@@ -45,12 +45,6 @@ impl Appender<'_> {
     ) -> bool {
         let waits_already = self.segments.needs_roll();
         self.segments.request_roll();
-        // The writer fills the active segment with zeros ahead of its write groups. The disk may reorder writes, so
-        // zeros in flight could overwrite the footer that sealing adds.
-        if self.writer.is_zero_filling() {
-            self.common.counters.rolls_waited += u64::from(!waits_already);
-            return false;
-        }
 
         let may_use_reserve = access.allows_new_segments();
         let sizes = self.segment_sizes();
@@ -88,7 +82,7 @@ impl Appender<'_> {
 
     /// Whether a roll to a regular segment can happen without waiting.
     pub fn is_next_segment_ready(&self) -> bool {
-        self.segments.preparer.has_next() && !self.writer.is_zero_filling()
+        self.segments.preparer.has_next()
     }
 
     /// Seals the active segment before it is full, if that is possible now.
@@ -105,7 +99,6 @@ impl Appender<'_> {
     /// Makes a prepared segment the active one, and appends its checkpoint.
     fn activate(&mut self, io: &mut Io<'_>, prepared: Prepared) {
         self.refused.on_activated(prepared.is_reserved);
-        self.writer.on_activated(prepared.written_bytes);
         self.segments.activate(prepared, self.tail.next_lsn);
         self.manifest.on_segments_changed();
         // Schedule a retention check. The additional segment may push the oldest one beyond the size limit. The oldest

@@ -68,7 +68,7 @@ impl Appender<'_> {
             }
         }
 
-        let has_room = self.writer.is_ready(&self.common.config, self.segments);
+        let has_room = self.writer.has_room(&self.common.config);
         Err(self.refused.refuse(self.common, self.segments, has_room, access))
     }
 

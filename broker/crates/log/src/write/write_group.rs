@@ -1,6 +1,15 @@
 //! The open write group: a memory slot into which entries are copied back to back, after the space for the write group
 //! header. Direct I/O writes whole blocks, and a block with durable bytes is never rewritten, so each write group is
 //! padded to the end of its last block. This module knows nothing about files.
+//!
+//! Entries never change once they are in the slot, so readers send them from there while the group keeps growing. The
+//! group's entries may also become durable before it is written, as fragments in the redo journal:
+//!
+//! ```text
+//! │ header │ fragment │ fragment │ pending entries │ free │
+//! ```
+
+use std::ops::Range;
 
 use corelog_base::invariant;
 use corelog_base::io::memory::{Memory, Piece, Slot, slot_bytes};
@@ -16,10 +25,6 @@ use super::cache::PartitionEnd;
 use crate::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use crate::step::Body;
 
-/// Once a write group has accumulated this many bytes that have not been offered to followers, the leader writes the
-/// group instead of offering it. An offer costs one copy per follower.
-const OFFER_BYTES_MAX: usize = 64 << 10;
-
 /// A write group that still accepts entries.
 #[derive(Debug)]
 pub struct OpenWriteGroup {
@@ -27,6 +32,8 @@ pub struct OpenWriteGroup {
     pub capacity: usize,
     /// Bytes of the header and all entries so far.
     pub len: usize,
+    /// Position of the last entry in the slot.
+    last_entry_start: usize,
     pub number: u64,
     /// Position in the segment file.
     pub position: u64,
@@ -34,36 +41,52 @@ pub struct OpenWriteGroup {
     pub entry_count: u32,
     /// Number of LSNs that the entries use.
     lsn_count: u32,
-    /// The deadline for the write. It applies only while no client is waiting for any of the entries. If `None`, the
-    /// group is written as soon as possible.
+    /// The deadline for making the pending entries durable. It applies only while no client is waiting for any of them.
+    /// If `None`, they are written as soon as possible.
     pub linger_until: Option<Monotonic>,
-    /// If other requests are queued at the disk, the shard may hold a small write group open until this time, even if a
-    /// client is waiting for the group.
+    /// To stay below the disk's IOPS limit, the shard may hold back a small write until this time, even if a client is
+    /// waiting for it.
     pub held_until: Option<Monotonic>,
     /// CRC32C over the header CRCs of all entries, in order.
     digest: Crc,
     /// For each batch in the write group, the new end of that batch's partition.
     pub partition_ends: Vec<PartitionEnd>,
     offer: Offer,
+    /// The end of the latest fragment. The entries after it are pending.
+    journaled: Boundary,
+    pub first_fragment: Option<FirstFragment>,
+    /// Set when the journal has refused a fragment. The pending entries then become durable with the whole group.
+    pub bypasses_journal: bool,
+}
+
+/// Where and when a write group began to depend on the journal.
+#[derive(Clone, Copy, Debug)]
+pub struct FirstFragment {
+    /// Position of the journal write.
+    pub position: u64,
+    pub at: Monotonic,
 }
 
 /// The entries of an open write group that may be sent to followers before the group is written.
 #[derive(Debug)]
 struct Offer {
-    end: OfferEnd,
+    end: Boundary,
     /// The value of `end` before the offer was last extended. A follower that keeps up reads its next entries from that
     /// position.
-    previous_end: OfferEnd,
+    previous_end: Boundary,
     /// Whether the offer should be extended. Set when a client is waiting for an entry to reach the followers, and that
     /// entry has not been offered yet.
     is_due: bool,
 }
 
+/// The point between two entries of a write group.
 #[derive(Clone, Copy, Debug)]
-struct OfferEnd {
+struct Boundary {
     lsn: Lsn,
     /// Position in the write group's slot.
     position: usize,
+    /// Number of batches before this point.
+    batches: usize,
 }
 
 impl OpenWriteGroup {
@@ -76,11 +99,12 @@ impl OpenWriteGroup {
         partition_ends: Vec<PartitionEnd>,
     ) -> Self {
         let slot = memory.allocate(bytes_expected);
-        let start = OfferEnd { lsn: first_lsn, position: WRITE_GROUP_HEADER_BYTES };
+        let start = Boundary { lsn: first_lsn, position: WRITE_GROUP_HEADER_BYTES, batches: 0 };
         Self {
             slot,
             capacity: memory.capacity(slot),
             len: WRITE_GROUP_HEADER_BYTES,
+            last_entry_start: 0,
             number,
             position,
             first_lsn,
@@ -91,6 +115,9 @@ impl OpenWriteGroup {
             digest: Crc::new(),
             partition_ends,
             offer: Offer { end: start, previous_end: start, is_due: false },
+            journaled: start,
+            first_fragment: None,
+            bypasses_journal: false,
         }
     }
 
@@ -112,8 +139,7 @@ impl OpenWriteGroup {
         // Quadruple the size, up to the target, so that a burst is copied only a few times.
         let generous = slot_bytes(self.capacity * 4).min(WRITE_GROUP_BYTES_TARGET);
         let larger = memory.allocate(need.max(generous));
-        let (source, target) = memory.pair(self.slot, larger);
-        target[..self.len].copy_from_slice(&source[..self.len]);
+        memory.copy(Piece::new(self.slot, 0, self.len), larger, 0);
         memory.release(self.slot);
         self.slot = larger;
         self.capacity = memory.capacity(larger);
@@ -130,20 +156,13 @@ impl OpenWriteGroup {
         crc_checked: bool,
     ) -> Option<u32> {
         let start = self.len + ENTRY_HEADER_BYTES;
-        let (target, len) = match body {
-            Body::Piece(piece) | Body::Stamped(piece) => {
-                let (source, target) = memory.pair(piece.slot, self.slot);
-                let source = &source[piece.range()];
-                let target = &mut target[start..];
-                target[..source.len()].copy_from_slice(source);
-                (target, source.len())
-            }
-            Body::Bytes(source) => {
-                let target = &mut memory.bytes_mut(self.slot)[start..];
-                target[..source.len()].copy_from_slice(source);
-                (target, source.len())
-            }
-        };
+        let len = body.len();
+        let padded = Piece::new(self.slot, start, len.next_multiple_of(8));
+        match body {
+            Body::Piece(piece) | Body::Stamped(piece) => memory.copy(piece, self.slot, start),
+            Body::Bytes(source) => memory.piece_mut(padded)[..len].copy_from_slice(source),
+        }
+        let target = memory.piece_mut(padded);
 
         // A body begins with the CRC of its other bytes.
         let crc = u32::from_be_bytes(*target[..len].first_chunk()?);
@@ -155,14 +174,14 @@ impl OpenWriteGroup {
         }
 
         // The slot is reused memory, and its old bytes must not reach the disk as padding.
-        target[len..len.next_multiple_of(8)].fill(0);
+        target[len..].fill(0);
         Some(crc)
     }
 
     /// Writes the append time into the batch of `len` bytes that was just copied. Returns the batch's new CRC.
     #[inline(never)]
     pub fn stamp_body(&mut self, memory: &mut dyn Memory, len: usize, append_time: i64) -> u32 {
-        let batch = &mut memory.bytes_mut(self.slot)[self.len + ENTRY_HEADER_BYTES..][..len];
+        let batch = memory.piece_mut(Piece::new(self.slot, self.len + ENTRY_HEADER_BYTES, len));
         set_append_time(batch, append_time);
         u32::from_be_bytes([batch[0], batch[1], batch[2], batch[3]])
     }
@@ -172,9 +191,10 @@ impl OpenWriteGroup {
         invariant!(self.len + header.entry_bytes() <= self.capacity, "`make_room` comes first");
         let start = self.len;
         let bytes = header.encode();
-        memory.bytes_mut(self.slot)[start..start + ENTRY_HEADER_BYTES].copy_from_slice(&bytes);
+        memory.piece_mut(Piece::new(self.slot, start, ENTRY_HEADER_BYTES)).copy_from_slice(&bytes);
         // Bytes 4 to 8 of an entry's header are its CRC.
         self.digest.update(&bytes[4..8]);
+        self.last_entry_start = start;
         self.len += header.entry_bytes();
         self.entry_count += 1;
         self.lsn_count += (header.next_lsn().0 - header.lsn.0) as u32;
@@ -187,23 +207,20 @@ impl OpenWriteGroup {
         &memory.bytes(self.slot)[start + ENTRY_HEADER_BYTES..][..header.body_len as usize]
     }
 
-    /// Called after `push`. If `awaited` is set, a client is waiting for the entry, so the write group must not linger.
-    /// Otherwise a new write group lingers until the given time.
+    /// Called after `push`. If `awaited` is set, a client is waiting for the entry, so the
+    /// write group must not linger. Otherwise the first pending entry makes it linger until the given time.
     pub fn set_linger(&mut self, awaited: bool, until: Monotonic) {
+        let is_first_pending = self.last_entry_start == self.journaled.position;
         if awaited {
             self.linger_until = None;
-        } else if self.entry_count == 1 {
+        } else if is_first_pending {
             self.linger_until = Some(until);
         }
     }
 
-    /// Called when a client is waiting for the followers to receive the last entry. A large write group is not offered,
-    /// because it will soon be written and then sent without a copy.
+    /// Called when a client is waiting for the followers to receive the last entry.
     pub fn request_offer(&mut self) {
-        self.offer.is_due = self.len - self.offer.end.position < OFFER_BYTES_MAX;
-        if !self.offer.is_due {
-            self.linger_until = None;
-        }
+        self.offer.is_due = true;
     }
 
     pub fn is_offer_due(&self) -> bool {
@@ -213,8 +230,7 @@ impl OpenWriteGroup {
     /// Offers all entries so far to the followers, if a client is waiting for the followers to receive them.
     pub fn extend_offer(&mut self) {
         if self.offer.is_due {
-            let end = OfferEnd { lsn: self.end_lsn(), position: self.len };
-            self.offer = Offer { end, previous_end: self.offer.end, is_due: false };
+            self.offer = Offer { end: self.end(), previous_end: self.offer.end, is_due: false };
         }
     }
 
@@ -224,7 +240,7 @@ impl OpenWriteGroup {
 
     /// Returns a piece with the offered entries from this LSN on. The piece may begin with some earlier entries.
     pub fn offered_from(&self, from: Lsn) -> Piece {
-        let OfferEnd { lsn, position } = self.offer.previous_end;
+        let Boundary { lsn, position, .. } = self.offer.previous_end;
         let start = if from >= lsn { position } else { WRITE_GROUP_HEADER_BYTES };
         Piece::new(self.slot, start, self.offer.end.position - start)
     }
@@ -239,10 +255,37 @@ impl OpenWriteGroup {
         self.len.next_multiple_of(BLOCK_BYTES)
     }
 
-    /// Writes the header and zeroes the padding.
-    pub fn finish(&self, memory: &mut dyn Memory, nonce: u64, number: u64, durable_end: Lsn) {
+    fn end(&self) -> Boundary {
+        Boundary { lsn: self.end_lsn(), position: self.len, batches: self.partition_ends.len() }
+    }
+
+    /// The entries that are in no fragment yet.
+    #[inline]
+    pub fn pending(&self) -> Piece {
+        Piece::new(self.slot, self.journaled.position, self.len - self.journaled.position)
+    }
+
+    pub fn first_pending_lsn(&self) -> Lsn {
+        self.journaled.lsn
+    }
+
+    /// Called when the journal has accepted the pending entries as a fragment. Also offers them to the followers. Returns
+    /// the fragment's range in `partition_ends`.
+    pub fn on_journaled(&mut self, position: u64, now: Monotonic) -> Range<usize> {
+        self.first_fragment.get_or_insert(FirstFragment { position, at: now });
+        self.linger_until = None;
+        self.held_until = None;
+        self.request_offer();
+        self.extend_offer();
+
+        let end = self.end();
+        std::mem::replace(&mut self.journaled, end).batches..end.batches
+    }
+
+    /// The header for the entries so far. `number` is the write group's number within its segment.
+    pub fn header(&self, nonce: u64, number: u64, durable_end: Lsn) -> WriteGroupHeader {
         assert!(self.entry_count > 0, "an empty write group carries no information");
-        let header = WriteGroupHeader {
+        WriteGroupHeader {
             nonce,
             number,
             position: self.position,
@@ -252,12 +295,15 @@ impl OpenWriteGroup {
             first_lsn: self.first_lsn,
             durable_end,
             entries_digest: self.digest.value(),
-        };
-        let end = self.disk_bytes();
-        let bytes = memory.bytes_mut(self.slot);
-        bytes[..WRITE_GROUP_HEADER_BYTES].copy_from_slice(&header.encode());
+        }
+    }
+
+    /// Writes the header and zeroes the padding.
+    pub fn finish(&self, memory: &mut dyn Memory, header: &WriteGroupHeader) {
+        let start = Piece::new(self.slot, 0, WRITE_GROUP_HEADER_BYTES);
+        memory.piece_mut(start).copy_from_slice(&header.encode());
         if !is_planted(Bug::PaddingNotZeroed) {
-            bytes[self.len..end].fill(0);
+            memory.piece_mut(Piece::new(self.slot, self.len, self.disk_bytes() - self.len)).fill(0);
         }
     }
 }
@@ -267,13 +313,11 @@ impl OpenWriteGroup {
 pub struct SizeForecast {
     /// The expected size of the next write group. It rises immediately, but falls slowly.
     bytes: usize,
-    /// Moving average over about 16 write groups, in bytes.
-    average: usize,
 }
 
 impl SizeForecast {
     pub fn new() -> Self {
-        Self { bytes: 4 * BLOCK_BYTES, average: 0 }
+        Self { bytes: 4 * BLOCK_BYTES }
     }
 
     pub fn observe(&mut self, write_group_bytes: usize) {
@@ -281,15 +325,10 @@ impl SizeForecast {
         // copy.
         let lower = self.bytes - self.bytes / 8;
         self.bytes = write_group_bytes.max(lower);
-        self.average = (self.average * 15 + write_group_bytes) / 16;
     }
 
     /// Bytes to allocate for the next write group.
     pub fn slot_bytes(&self) -> usize {
         slot_bytes(self.bytes).min(WRITE_GROUP_BYTES_TARGET)
-    }
-
-    pub fn average(&self) -> usize {
-        self.average
     }
 }

@@ -1,40 +1,74 @@
 //! Writes write groups to disk. The open write group accumulates entries until it is written. It then stays in the
-//! pipeline until an fsync has made it durable. The tail cache also keeps it for readers.
+//! pipeline until an fsync has covered it. The tail cache also keeps it for readers.
 //!
 //! Each write group header records the current durable end, so that recovery treats damage below that LSN as corruption
 //! rather than a torn write. An idle lane writes a padding write group just for that purpose.
 //!
 //! The open write group lingers to accumulate more entries, as long as no client is waiting for the fsync. The group's
 //! entries can also be offered to followers before the group is written.
+//!
+//! If the log uses a redo journal, a few pending entries go to the journal as a fragment, and their write group stays
+//! open. They are durable once the journal write is, and stored once their write group has been written back to the
+//! segment and fsynced. Writing the group is always allowed, so nothing ever has to wait for space in the journal.
+
+use std::ops::Range;
 
 use corelog_base::invariant;
-use corelog_base::io::disk::{DiskDone, DiskRequest, FileId};
-use corelog_base::io::memory::Memory;
+use corelog_base::io::disk::{DiskRequest, FileId};
+use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::Monotonic;
-use corelog_protocol::ids::Lsn;
+use corelog_base::planted::{Bug, is_planted};
+use corelog_protocol::checksum::crc32c;
+use corelog_protocol::ids::{LaneId, Lsn};
 
-use super::cache::{CachedWriteGroup, TailCache};
-use super::flush::Pipeline;
+use super::cache::{CachedWriteGroup, PartitionEnd, TailCache};
+use super::flush::{Journaled, Pipeline};
 use super::write_group::{OpenWriteGroup, SizeForecast};
-use super::zero_fill::ZeroFill;
+use crate::format::journal::Row;
+use crate::format::{WRITE_GROUPS_START, blocks};
 use crate::state::partitions::Partitions;
 use crate::state::tail::Tail;
-use crate::step::{Common, Io, LogConfig, LogEvent, Purpose};
-use crate::store::segment::SealedSegment;
+use crate::step::{Common, Io, LogConfig, LogEvent, Purpose, WriteTimes};
+use crate::store::segment::{ActiveSegment, SealedSegment};
 use crate::store::segments::Segments;
 
 pub struct Writer {
     /// The write group that is accepting entries, and is not written yet.
     open: Option<OpenWriteGroup>,
-    /// The write groups that have been written but are not yet durable.
+    /// The write groups that have been written but are not yet stored.
     pipeline: Pipeline,
     cache: TailCache,
     forecast: SizeForecast,
-    zero_fill: ZeroFill,
+    /// The fragment in the journal write that is in flight.
+    fragment: Option<FragmentInFlight>,
+    /// A position inside the last durable journal write that has a fragment of this log, but after its start.
+    journal_end: u64,
     /// True if the durability of some entries has not yet been recorded in a write group header on disk.
     unattested: bool,
     /// When to write a padding write group, which records that the latest entries are durable.
     padding_due: Option<Monotonic>,
+}
+
+/// Pending entries up to this size go to the journal. Larger writes are efficient by themselves, and would only be
+/// written twice.
+const FRAGMENT_BYTES_MAX: u32 = 16 << 10;
+
+/// How the pending entries of the open write group should be made durable now.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Due {
+    Nothing,
+    Fragment,
+    WriteGroup,
+}
+
+#[derive(Debug)]
+struct FragmentInFlight {
+    /// Position of the journal write.
+    position: u64,
+    write_group: u64,
+    end_lsn: Lsn,
+    /// The fragment's range in the write group's `partition_ends`.
+    batches: Range<usize>,
 }
 
 impl Writer {
@@ -44,7 +78,8 @@ impl Writer {
             pipeline: Pipeline::new(),
             cache: TailCache::default(),
             forecast: SizeForecast::new(),
-            zero_fill: ZeroFill::default(),
+            fragment: None,
+            journal_end: 0,
             unattested: false,
             padding_due: None,
         }
@@ -72,19 +107,49 @@ impl Writer {
         !self.pipeline.is_empty()
     }
 
-    /// True if this file has a write group that is not yet durable.
+    /// True if this file has a write group that is not yet stored.
     pub fn is_in_flight(&self, file: FileId) -> bool {
         self.pipeline.is_in_flight(file)
     }
 
-    /// Whether all of a segment's write groups are durable. The durable LSN alone cannot show this, because local
+    /// Whether all of a segment's write groups are stored. The stored end alone cannot show this, because local
     /// entries have no LSN.
-    pub fn has_flushed(&self, tail: &Tail, sealed: &SealedSegment) -> bool {
-        sealed.end_lsn <= tail.durable_end && !self.is_in_flight(sealed.file)
+    pub fn has_stored(&self, tail: &Tail, sealed: &SealedSegment) -> bool {
+        sealed.end_lsn <= tail.stored_end && !self.is_in_flight(sealed.file)
     }
 
-    pub fn is_zero_filling(&self) -> bool {
-        self.zero_fill.is_in_flight()
+    /// Number of the first write group that is not stored in its segment. It and all later ones are in memory.
+    pub fn first_unstored(&self) -> u64 {
+        self.cache.next_number() - self.pipeline.len() as u64
+    }
+
+    /// The slot and file position of the write group with this number, if it is cached or open.
+    #[inline]
+    pub fn find(&self, number: u64) -> Option<(Slot, u64)> {
+        match self.cache.get(number) {
+            Some(group) => Some((group.slot, group.end_position - blocks(group.len.into()))),
+            None => {
+                let open = self.open.as_ref().filter(|group| group.number == number);
+                open.map(|group| (group.slot, group.position))
+            }
+        }
+    }
+
+    /// Journal position of the oldest fragment that is not stored in a segment yet.
+    #[inline]
+    pub fn oldest_fragment(&self) -> Option<u64> {
+        let of_open = || Some(self.open.as_ref()?.first_fragment?.position);
+        self.pipeline.oldest_fragment().or_else(of_open)
+    }
+
+    /// A journal position before which all of this log's fragments are stored. The journal is durable beyond it.
+    pub fn replay_from(&self) -> u64 {
+        self.oldest_fragment().map_or(self.journal_end, |oldest| oldest.min(self.journal_end))
+    }
+
+    /// Whether a fragment is in flight, or is not stored in its segment yet.
+    pub fn needs_journal(&self) -> bool {
+        self.fragment.is_some() || self.oldest_fragment().is_some()
     }
 
     /// The next time at which a padding write group is due or the open write group stops waiting. Returns
@@ -104,49 +169,44 @@ impl Writer {
 
     /// Whether another write group may be written now.
     pub fn has_room(&self, config: &LogConfig) -> bool {
-        // A write group must not overlap a zero-fill write that is in flight, because the disk might reorder the two
-        // and overwrite the entries with zeros.
-        let end = self.begun().map_or(0, |group| group.position + group.disk_bytes() as u64);
         self.pipeline.len() < config.write_groups_in_flight_max
-            && self.zero_fill.allows_write_until(end)
     }
 
-    /// Returns false while an append may have to wait for in-flight writes: either write groups or a zero-fill.
-    pub fn is_ready(&self, config: &LogConfig, segments: &Segments) -> bool {
-        self.has_room(config) && !(segments.needs_roll() && self.is_zero_filling())
-    }
-
-    /// Whether the open write group should be written now. If no write group is in flight, the open group is due
-    /// immediately, unless its entries may linger. While other groups are in flight, the open group is due only once it
-    /// has accumulated enough bytes.
-    pub fn is_write_due(&self, config: &LogConfig) -> bool {
-        self.begun().is_some_and(|group| {
-            // The shard holds back a small write group while other requests are queued at the disk.
-            if group.held_until.is_some() && group.len < config.gather_bytes {
-                return false;
-            }
-            let lingers = group.linger_until.is_some();
-            let linger_bytes = if lingers { config.linger_bytes } else { 0 };
-            let gathers = group.len < self.gather_bytes(config).max(linger_bytes);
-            // A write group that is large enough is due. A smaller one is due only if it is not lingering, and no other
-            // write group is in flight.
-            (!gathers || !lingers && self.pipeline.is_empty()) && self.has_room(config)
-        })
-    }
-
-    /// Bytes that the open write group must accumulate before it is written while other write groups are in flight. The
-    /// threshold grows with the number in flight, because each write and fsync costs a hypervisor exit or a round trip
-    /// to the device. Without this rule, each large batch would get its own write group.
-    fn gather_bytes(&self, config: &LogConfig) -> usize {
-        config.gather_bytes * self.pipeline.len()
-    }
-
-    /// True if a small write group is due, and no other group is in flight.
+    /// Decides whether the pending entries should be made durable now, and how. They are due immediately if no write
+    /// group is in flight, unless they may linger. Otherwise they are due only once enough bytes have accumulated. Write
+    /// groups that are wholly in the journal do not count, because nobody waits for them.
     #[inline]
-    pub fn is_small_write_group_due(&self, config: &LogConfig) -> bool {
-        self.pipeline.is_empty()
-            && self.begun().is_some_and(|group| group.len < config.gather_bytes)
-            && self.is_write_due(config)
+    pub fn due(&self, config: &LogConfig, may_journal: bool) -> Due {
+        let Some(group) = &self.open else { return Due::Nothing };
+        let pending_bytes = group.pending().len as usize;
+        let is_held = group.held_until.is_some() && pending_bytes < config.gather_bytes;
+        if pending_bytes == 0 || is_held {
+            return Due::Nothing;
+        }
+
+        // The threshold grows with the number of write groups in flight, because each write and fsync costs a hypervisor
+        // exit or a round trip to the device. Without this rule, each large batch would get its own write group.
+        let in_flight = self.pipeline.unjournaled_len();
+        let linger_bytes = if group.linger_until.is_some() { config.linger_bytes } else { 0 };
+        if pending_bytes < (config.gather_bytes * in_flight).max(linger_bytes) {
+            return Due::Nothing;
+        }
+
+        // A replay can restore a fragment only if everything before it is in the segment or in earlier fragments. A
+        // segment's first write group is never journaled: it contains a checkpoint without an LSN, so the durable end
+        // cannot show that the checkpoint was durable.
+        let fits_journal = may_journal
+            && !group.bypasses_journal
+            && pending_bytes <= FRAGMENT_BYTES_MAX as usize
+            && (in_flight == 0 || is_planted(Bug::FragmentAfterUnstoredWriteGroup))
+            && group.position > WRITE_GROUPS_START;
+        if fits_journal {
+            Due::Fragment
+        } else if self.has_room(config) {
+            Due::WriteGroup
+        } else {
+            Due::Nothing
+        }
     }
 
     #[inline]
@@ -160,9 +220,10 @@ impl Writer {
         }
     }
 
-    pub fn hold_write_group(&mut self, until: Option<Monotonic>) {
+    /// Holds back small pending entries until this time, unless they are already being held.
+    pub fn hold_pending(&mut self, until: Monotonic) {
         if let Some(group) = &mut self.open {
-            group.held_until = until;
+            group.held_until.get_or_insert(until);
         }
     }
 
@@ -208,11 +269,19 @@ impl Writer {
         };
         assert_eq!(group.position, active.position);
         invariant!(group.number == self.cache.next_number());
-        invariant!(tail.durable_end <= group.first_lsn, "no entry is durable before its write");
+        invariant!(tail.durable_end <= group.first_pending_lsn(), "no pending entry is durable");
         invariant!(group.end_lsn() == tail.next_lsn, "the open write group ends the log");
 
         // The header records the durable end, which lets recovery distinguish corruption from a torn tail.
-        group.finish(io.memory, active.nonce, active.write_groups, tail.durable_end);
+        group.finish(io.memory, &group.header(active.nonce, active.write_groups, tail.durable_end));
+        let journaled = Journaled {
+            first_fragment: group.first_fragment.map(|first| first.position),
+            is_whole: group.pending().len == 0,
+        };
+        if journaled.is_whole && tail.durable_end == tail.next_lsn {
+            // The header covers the group's own entries, so no padding write group has to follow.
+            self.cancel_padding();
+        }
 
         let disk_bytes = group.disk_bytes();
         let file = active.file;
@@ -227,7 +296,7 @@ impl Writer {
         self.forecast.observe(group.len);
 
         let now = io.now.monotonic;
-        self.pipeline.on_write_submitted(group.number, file, tail.next_lsn, now);
+        self.pipeline.on_write_submitted(group.number, file, tail.next_lsn, journaled, now);
         self.cache.push(CachedWriteGroup {
             slot,
             capacity: group.capacity,
@@ -238,7 +307,7 @@ impl Writer {
             end_position: active.position,
             sequence: active.sequence,
             written_at: now,
-            durable: false,
+            is_stored: false,
         });
 
         // The disk request takes one reference to the slot, and the cache keeps the other.
@@ -247,25 +316,61 @@ impl Writer {
         common.request(io, Purpose::WriteGroupWrite(group.number), request);
     }
 
-    /// Zero-fills the file ahead of small write groups, using the idle time between two write groups.
-    pub fn advance_zero_fill(&mut self, common: &mut Common, io: &mut Io<'_>, segments: &Segments) {
-        if let Some(active) = segments.active()
-            && self.pipeline.is_empty()
-            && !segments.needs_roll()
-            && self.forecast.average() <= common.config.fill_write_group_bytes_max
-        {
-            let open_bytes = self.begun().map_or(0, |group| group.len);
-            self.zero_fill.advance(common, io, active, open_bytes);
+    /// Describes the pending entries as a fragment. [`Self::due`] must have returned [`Due::Fragment`].
+    pub fn next_fragment(
+        &self,
+        memory: &dyn Memory,
+        lane: LaneId,
+        tail: &Tail,
+        active: &ActiveSegment,
+    ) -> (Row, Piece) {
+        let group = self.open.as_ref().expect("a fragment is due");
+        let bytes = group.pending();
+        let header = group.header(active.nonce, active.write_groups, tail.durable_end);
+        let crc = crc32c(memory.piece(bytes));
+        (Row { lane, crc, sequence: active.sequence, start: bytes.start, header }, bytes)
+    }
+
+    /// Called when the journal has accepted [`Self::next_fragment`] for its write at `position`.
+    pub fn on_fragment_submitted(&mut self, position: u64, now: Monotonic) {
+        let group = self.open.as_mut().expect("a fragment is due");
+        let batches = group.on_journaled(position, now);
+        let fragment = FragmentInFlight {
+            position,
+            write_group: group.number,
+            end_lsn: group.end_lsn(),
+            batches,
+        };
+        assert!(self.fragment.replace(fragment).is_none(), "one journal write is in flight");
+        // The journal's next write records that the fragment is durable.
+        self.cancel_padding_timer();
+    }
+
+    /// Advances the durable end over the fragment in flight.
+    pub fn on_fragment_durable(
+        &mut self,
+        common: &mut Common,
+        tail: &mut Tail,
+        partitions: &mut Partitions,
+        times: WriteTimes,
+    ) {
+        let Some(FragmentInFlight { position, write_group, end_lsn, batches }) =
+            self.fragment.take()
+        else {
+            return;
+        };
+        self.journal_end = position + 1;
+        // The write group's own fsync may have been faster.
+        if end_lsn <= tail.durable_end {
+            return;
         }
-    }
 
-    pub fn on_zeros_done(&mut self, common: &mut Common, done: &DiskDone) {
-        self.zero_fill.on_done(common, done);
-    }
-
-    /// Called when another segment becomes active. Its first `written_bytes` need no zero-filling.
-    pub fn on_activated(&mut self, written_bytes: u64) {
-        self.zero_fill.on_activated(written_bytes);
+        let ends = match (self.cache.get(write_group), &self.open) {
+            (Some(cached), _) => &cached.partition_ends,
+            (None, Some(open)) => &open.partition_ends,
+            (None, None) => unreachable!("a write group stays in memory until it is stored"),
+        };
+        announce_durable(common, tail, partitions, end_lsn, &ends[batches], times);
     }
 
     pub fn on_write_done(&mut self, group: u64, now: Monotonic) {
@@ -294,41 +399,33 @@ impl Writer {
         segments: &mut Segments,
         partitions: &mut Partitions,
     ) {
-        while let Some(durable) = self.pipeline.pop_durable() {
-            invariant!(tail.durable_end <= durable.end_lsn, "write groups become durable in order");
-            invariant!(durable.end_lsn <= tail.next_lsn);
+        while let Some(stored) = self.pipeline.pop_stored() {
+            invariant!(tail.stored_end <= stored.end_lsn, "write groups are stored in order");
+            invariant!(stored.end_lsn <= tail.next_lsn);
 
             common.counters.commits_durable += 1;
-            let reaches_further = durable.end_lsn > tail.durable_end;
-            tail.durable_end = tail.durable_end.max(durable.end_lsn);
+            tail.stored_end = stored.end_lsn;
 
-            let Some(group) = self.cache.get_mut(durable.number) else {
-                unreachable!("a write group stays cached until it is durable");
+            let Some(group) = self.cache.get_mut(stored.number) else {
+                unreachable!("a write group stays cached until it is stored");
             };
-            invariant!(!group.durable);
-            group.durable = true;
+            invariant!(!group.is_stored);
+            group.is_stored = true;
             if let Some(active) = segments.active_mut()
                 && active.sequence == group.sequence
             {
                 invariant!(group.end_position <= active.position);
-                active.durable_position = active.durable_position.max(group.end_position);
+                active.stored_position = active.stored_position.max(group.end_position);
             }
 
-            // With a single replica, this disk is the whole quorum.
-            if !common.config.replicated {
-                for end in &group.partition_ends {
-                    let partition = &mut partitions.list[end.at as usize];
-                    partition.high_watermark = partition.high_watermark.max(end.next);
-                }
-            }
-
-            if reaches_further {
-                common.events.push_back(LogEvent::Durable {
-                    through: Lsn(durable.end_lsn.0 - 1),
-                    write_submitted_at: durable.write_submitted_at,
-                    write_done_at: durable.write_done_at,
-                    flush_done_at: io.now.monotonic,
-                });
+            if stored.end_lsn > tail.durable_end {
+                let times = WriteTimes {
+                    submitted_at: stored.write_submitted_at,
+                    written_at: stored.write_done_at,
+                    durable_at: io.now.monotonic,
+                };
+                let ends = &group.partition_ends;
+                announce_durable(common, tail, partitions, stored.end_lsn, ends, times);
             }
             self.delay_padding(common, io.now.monotonic);
         }
@@ -394,7 +491,9 @@ impl Writer {
     /// True if the lane has been idle for a while, and a padding write group should now record that the last entries
     /// are durable.
     pub fn is_padding_due(&mut self, common: &Common, now: Monotonic) -> bool {
-        if !self.unattested {
+        // While the open write group has fragments, the journal attests them, and later the group's own header does.
+        if !self.unattested || self.open.as_ref().is_some_and(|open| open.first_fragment.is_some())
+        {
             self.padding_due = None;
         }
         if self.padding_due.is_none_or(|due| now < due) {
@@ -430,4 +529,24 @@ impl Writer {
     pub fn memory_bytes(&self) -> usize {
         self.cache.bytes() + self.open.as_ref().map_or(0, |group| group.capacity)
     }
+}
+
+/// Advances the durable end to `end_lsn`, and tells the shard. `ends` lists the batches that have become durable.
+fn announce_durable(
+    common: &mut Common,
+    tail: &mut Tail,
+    partitions: &mut Partitions,
+    end_lsn: Lsn,
+    ends: &[PartitionEnd],
+    times: WriteTimes,
+) {
+    tail.durable_end = end_lsn;
+    // With a single replica, this disk is the whole quorum.
+    if !common.config.replicated {
+        for end in ends {
+            let partition = &mut partitions.list[end.at as usize];
+            partition.high_watermark = partition.high_watermark.max(end.next);
+        }
+    }
+    common.events.push_back(LogEvent::Durable { through: Lsn(end_lsn.0 - 1), times });
 }

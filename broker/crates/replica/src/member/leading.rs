@@ -106,7 +106,7 @@ impl Replica {
     pub(super) fn on_leader_tick(&mut self, log: &impl LaneLog, now: Monotonic) {
         let ReplicaRole::Leading(leader) = &mut self.role else { return };
         let durable = log.durable_from(leader.committed);
-        leader.detect_disk_stall(durable, log.next_lsn(), log.awaited_segment());
+        leader.detect_disk_stall(durable, log.next_lsn(), log.awaited_request());
         leader.is_disk_full = log.has_refused_records();
 
         let contact_since = Monotonic(now.0.saturating_sub(QUORUM_LOST_AFTER_NS));

@@ -203,7 +203,7 @@ impl LaneLog for Disk {
         DiskState::HasRoom
     }
 
-    fn awaited_segment(&self) -> Option<OpId> {
+    fn awaited_request(&self) -> Option<OpId> {
         None
     }
 }

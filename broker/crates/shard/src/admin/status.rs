@@ -71,6 +71,7 @@ impl Counters<'_> {
         self.coordinators.each_counter(cx, &mut visit);
         visit("aborted_ranges", sum(|lane| lane.log().transactions().aborted_count()));
         self.lanes.each_write_group_time(now, &mut visit);
+        self.lanes.journals().each_counter(&mut visit);
         cx.counters.each(&mut visit);
         let mut log = LogCounters::default();
         self.lanes.iter().for_each(|lane| log.add(lane.log().counters()));

@@ -143,13 +143,12 @@ impl Lane {
     /// through `Lanes::active`, except deadlines and ticks. A condition may depend only on the lane.
     #[inline]
     pub(super) fn stays_active(&self) -> bool {
-        self.log.wants_turn()
+        self.log.wants_turn(false)
             || self.log.has_events()
             || !self.waiting.is_empty()
             || self.has_entries_to_send()
             || self.log.transactions().has_unfinished()
             || self.log.is_roll_waiting()
-            || self.log.is_zero_filling()
             || self.log.is_cleaning()
     }
 
@@ -227,7 +226,7 @@ impl Lane {
             lane = self.id.0,
             directory = config.directory.0,
             "{} {}: {consequence}",
-            self.log.file_name(lost.sequence),
+            self.log.lost_file_name(lost),
             lost.kind.predicate(),
         );
     }
@@ -349,7 +348,7 @@ impl Lane {
     /// Adds a batch that is in the log and waiting to be committed.
     #[inline(always)]
     pub fn push_pending(&mut self, pending: PendingAck) {
-        self.pending.push(pending, self.log.open_write_group_first_lsn());
+        self.pending.push(pending, self.log.first_pending_lsn());
     }
 
     /// Adds a batch that the broker itself appended. No producer is waiting, but the batch's commit must wake the

@@ -152,10 +152,7 @@ impl Leftovers {
     /// as empty, which is safe because any attempt to copy a replica into that directory would fail too.
     fn on_searched(&mut self, cx: &Cx<'_>, directory: DirectoryId, files: &[ListedFile]) {
         self.searched = directory.0 + 1;
-        let lanes = files
-            .iter()
-            .filter_map(|file| file.name.strip_suffix(".manifest")?.parse().ok())
-            .map(LaneId);
+        let lanes = files.iter().filter_map(|file| name::lane_of_manifest(&file.name));
         // If a lane has no metadata record, its shard is unknown, so every shard keeps track of that lane.
         let may_be_own = |lane| {
             cx.view

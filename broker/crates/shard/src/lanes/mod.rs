@@ -9,6 +9,7 @@ mod bulk;
 mod cache_loan;
 pub mod disk_move;
 pub mod inspection;
+pub mod journals;
 pub mod lane;
 mod lane_set;
 mod latency;
@@ -22,21 +23,20 @@ mod read_ahead_loan;
 pub mod replication;
 pub mod stage_clock;
 pub mod waiting;
-mod write_group_window;
 
 use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 
 use corelog_base::invariant;
-use corelog_base::io::disk::DirectoryId;
-use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_log::ColdSource;
+use corelog_base::io::disk::{DirectoryId, DiskDone};
+use corelog_base::io::time::Monotonic;
+use corelog_log::{ColdSource, RedoJournal, WriteTimes};
 use corelog_protocol::ids::LaneId;
 
 use self::bulk::QuietProducers;
+use self::journals::{Journals, LaneLogs};
 pub(crate) use self::lane_set::LaneCursor;
 use self::lane_set::LaneSet;
-use self::write_group_window::WriteGroupWindow;
 use crate::lanes::cache_loan::CacheLoan;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
@@ -60,7 +60,9 @@ pub(crate) struct Lanes {
     write_group_flushes: RecentLatency,
     cache_loan: CacheLoan,
     read_ahead_loan: ReadAheadLoan,
-    windows: BTreeMap<DirectoryId, WriteGroupWindow>,
+    journals: Journals,
+    /// For each disk with an IOPS limit, the time before which no small write should begin.
+    paced_until: BTreeMap<DirectoryId, Monotonic>,
 }
 
 impl Lanes {
@@ -82,7 +84,9 @@ impl Lanes {
     /// The index that the next new lane gets.
     #[inline]
     pub fn next_index(&self) -> LaneIndex {
-        LaneIndex(u16::try_from(self.list.len()).expect("far fewer lanes"))
+        let index =
+            u16::try_from(self.list.len()).ok().filter(|index| *index < journals::REPLAY_OWNER);
+        LaneIndex(index.expect("far fewer lanes"))
     }
 
     pub fn iter(&self) -> std::slice::Iter<'_, Lane> {
@@ -202,45 +206,94 @@ impl Lanes {
         ReadAheadLoan::read_ahead_room(cx, &self.list)
     }
 
-    /// Lets the logs write the write groups that are due, or offer them to their followers.
-    pub fn close_write_groups(&mut self, cx: &mut Cx<'_>) {
+    #[inline]
+    pub fn journals(&self) -> &Journals {
+        &self.journals
+    }
+
+    pub fn journals_mut(&mut self) -> &mut Journals {
+        &mut self.journals
+    }
+
+    /// Creates the missing journals for the data directories that have a data lane.
+    pub fn open_journals(&mut self, cx: &mut Cx<'_>) {
+        for lane in self.indexes.iter().skip(1).flatten() {
+            let directory = self.list[usize::from(lane.0)].log.config().directory;
+            if !self.is_unusable(cx.config, directory) {
+                self.journals.open(cx, directory);
+            }
+        }
+    }
+
+    /// Whether any log is ready to write its pending entries, or to offer them to the followers.
+    #[inline]
+    pub fn are_writes_due(&self) -> bool {
+        self.active().any(|lane| {
+            let journal = self.journals.get(lane.log.config().directory);
+            lane.log.wants_turn(journal.is_some_and(RedoJournal::is_writing))
+        })
+    }
+
+    /// Lets the logs write the entries that are due, or offer them to their followers. Then submits the journal writes.
+    pub fn submit_writes(&mut self, cx: &mut Cx<'_>) {
+        let now = cx.now.monotonic;
         let mut cursor = LaneCursor::default();
-        while let Some(lane) = self.next_active(&mut cursor) {
-            self.enter_window(cx.now.monotonic, lane);
-            self[lane].on_turn(cx.now.monotonic);
-            self[lane].log.on_turn(&mut cx.io());
+        while let Some(index) = self.next_active(&mut cursor) {
+            let lane = &mut self.list[usize::from(index.0)];
+            let directory = lane.log.config().directory;
+            // The metadata lane never waits, because elections depend on it.
+            let paced_until = self.paced_until.get(&directory).filter(|until| now < **until);
+            if let Some(until) = paced_until.filter(|_| lane.id != LaneId::METADATA) {
+                lane.log.hold_small_write(*until);
+            }
+            lane.on_turn(now);
+            lane.log.on_turn(&mut cx.io(), self.journals.get_mut(directory));
+        }
+
+        let logs = &mut LaneLogs { list: &mut self.list, active: &mut self.active };
+        for journal in self.journals.iter_mut() {
+            journal.finish_turn(&mut cx.io(), logs);
         }
     }
 
-    /// Delays a small write group if other writes are queued on its disk. The metadata lane never waits, because
-    /// elections depend on it.
-    fn enter_window(&mut self, now: Monotonic, lane: LaneIndex) {
-        if self[lane].id != LaneId::METADATA
-            && self[lane].log.is_small_write_group_due()
-            && let Err(until) = self.window_of(lane).enter(now, lane)
-        {
-            self[lane].log.hold_write_group(Some(until));
+    /// Called when the disk has used up its IOPS budget until this time. Small writes wait, and grow in the meantime.
+    pub fn on_disk_paced(&mut self, directory: DirectoryId, until: Monotonic) {
+        self.paced_until.insert(directory, until);
+        if let Some(journal) = self.journals.get_mut(directory) {
+            journal.hold(until);
         }
     }
 
-    /// Called when one of this lane's write groups is durable. Frees the write group's slot in the window for the lanes
-    /// that have waited longest.
-    pub fn leave_window(&mut self, now: Monotonic, lane: LaneIndex) {
-        self.window_of(lane).leave(now, lane);
-        while let Some(waiting) = self.window_of(lane).next_waiting() {
-            self[waiting].log.hold_write_group(None);
-            self.enter_window(now, waiting);
+    /// Called when a journal's disk request completes. Returns false if the request has failed.
+    #[must_use]
+    pub fn on_journal_disk(
+        &mut self,
+        cx: &mut Cx<'_>,
+        directory: DirectoryId,
+        done: DiskDone,
+    ) -> bool {
+        let journal = self.journals.get_mut(directory).expect("a journal is never forgotten");
+        let logs = &mut LaneLogs { list: &mut self.list, active: &mut self.active };
+        journal.on_disk(&mut cx.io(), done, logs)
+    }
+
+    /// Closes the journals after all logs have stopped. Returns true once none is open.
+    pub fn close_journals(&mut self, cx: &mut Cx<'_>) -> bool {
+        let logs = LaneLogs { list: &mut self.list, active: &mut self.active };
+        let mut are_closed = !self.journals.is_replaying();
+        for journal in self.journals.iter_mut() {
+            are_closed &= journal.close(&mut cx.io(), &logs);
         }
+        are_closed
     }
 
-    fn window_of(&mut self, lane: LaneIndex) -> &mut WriteGroupWindow {
-        self.windows.entry(self[lane].log.config().directory).or_default()
-    }
-
-    /// Called when a write group has become durable. Records how long its write and its fsync took.
-    pub fn record_write_group(&mut self, now: Monotonic, write: Nanos, flush: Nanos) {
-        self.write_group_writes.record(now, write);
-        self.write_group_flushes.record(now, flush);
+    /// Called when entries have become durable. Records how long their write and their fsync took.
+    pub fn record_write(
+        &mut self,
+        WriteTimes { submitted_at, written_at, durable_at }: WriteTimes,
+    ) {
+        self.write_group_writes.record(durable_at, written_at - submitted_at);
+        self.write_group_flushes.record(durable_at, durable_at - written_at);
     }
 
     /// Visits the write group latencies over the last one to two minutes. The latencies are 0 if there was no write
@@ -273,6 +326,9 @@ impl Lanes {
     pub fn fail_directory(&mut self, directory: DirectoryId) {
         if !self.failed_directories.contains(&directory) {
             self.failed_directories.push(directory);
+        }
+        if let Some(journal) = self.journals.get_mut(directory) {
+            journal.fail();
         }
         for lane in self.iter_mut() {
             if lane.log.config().directory == directory

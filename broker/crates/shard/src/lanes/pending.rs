@@ -80,17 +80,17 @@ impl PendingAcks {
         self.deadline_min
     }
 
-    /// Adds a pending batch. `open_write_group` is the first LSN of the log's open write group, if there is one.
+    /// Adds a pending batch. `first_pending` is the LSN from which the log's entries will become durable together.
     #[inline(always)]
-    pub(super) fn push(&mut self, pending: PendingAck, open_write_group: Option<Lsn>) {
+    pub(super) fn push(&mut self, pending: PendingAck, first_pending: Option<Lsn>) {
         if let Some(last) = self.batches.back_mut() {
             assert!(pending.lsn >= last.lsn);
-            // Entries without a caller only wake the partition's consumers, so merge them into one entry per write
-            // group.
+            // Entries without a caller only wake the partition's consumers, so merge them into one entry per disk
+            // write.
             if last.caller.is_none()
                 && pending.caller.is_none()
                 && last.partition == pending.partition
-                && open_write_group.is_some_and(|first| last.lsn >= first)
+                && first_pending.is_some_and(|first| last.lsn >= first)
             {
                 last.lsn = pending.lsn;
                 last.bytes = last.bytes.saturating_add(pending.bytes);

@@ -121,16 +121,10 @@ impl ShardState {
     fn on_log_event(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, event: LogEvent) {
         let is_metadata = self.lanes[lane].id() == LaneId::METADATA;
         match event {
-            LogEvent::Durable { through, write_submitted_at, write_done_at, flush_done_at } => {
-                let now = cx.now.monotonic;
-                self.lanes.record_write_group(
-                    now,
-                    write_done_at - write_submitted_at,
-                    flush_done_at - write_done_at,
-                );
-                self.lanes.leave_window(now, lane);
+            LogEvent::Durable { through, times } => {
+                self.lanes.record_write(times);
                 cx.counters.commits_led += u64::from(!self.lanes[lane].pending().is_empty());
-                self.lanes[lane].on_flushed(through, write_done_at, flush_done_at);
+                self.lanes[lane].on_flushed(through, times.written_at, times.durable_at);
                 if is_metadata {
                     self.on_metadata_durable(cx, through);
                 } else if self.lanes[lane].is_replicated() {

@@ -1,7 +1,7 @@
 //! A shard's startup, its lanes, and its shutdown.
 //!
-//! **Startup**: shard 0 recovers the metadata and sends it to the other shards. Then each shard recovers its lanes and
-//! reports that it is ready.
+//! **Startup**: shard 0 replays the redo journals, recovers the metadata, and sends it to the other shards. Then each
+//! shard recovers its lanes and reports that it is ready.
 //!
 //! **New metadata** opens and closes lanes (`placement.rs`) and partitions.
 //!
@@ -13,17 +13,18 @@
 
 use std::sync::Arc;
 
+use corelog_base::io::disk::DiskDone;
 use corelog_controller::view::View;
 use corelog_protocol::ids::{LaneId, ShardId};
 
 use super::ShardState;
 use super::bucket::bucket_access;
-use crate::Cx;
 use crate::cluster::Controller;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effect;
 use crate::step::lifecycle::{StopStage, leads_lanes};
 use crate::step::message::ShardMessage;
+use crate::{Cx, LaneIndex};
 
 impl ShardState {
     pub(super) fn on_start(&mut self, cx: &mut Cx<'_>) {
@@ -31,11 +32,24 @@ impl ShardState {
         if cx.config.shard == ShardId(0) {
             self.controller = Some(Controller::new(cx.config));
             self.make_lane(cx, LaneId::METADATA, cx.config.metadata_directory, false);
+            self.lanes.journals_mut().begin_replay(cx);
         } else if cx.view.version() > 0 {
             // The metadata arrived before `Event::Start`.
             let view = std::mem::take(cx.view);
             self.lifecycle.set_has_view(false);
             self.on_view(cx, view);
+        }
+    }
+
+    /// Called when a disk request of the journal replay completes. The metadata is recovered after the replay.
+    pub(super) fn on_replay_disk(&mut self, cx: &mut Cx<'_>, done: DiskDone) {
+        let Some(failed) = self.lanes.journals_mut().on_replay_disk(cx, done) else { return };
+        for directory in failed {
+            self.fail_directory_everywhere(cx, directory);
+        }
+        let log = self.lanes[LaneIndex(0)].log_mut();
+        if log.failure().is_none() && !self.lifecycle.is_stopping() {
+            log.start(&mut cx.io());
         }
     }
 
@@ -101,6 +115,11 @@ impl ShardState {
         }
         if !cx.view.state().has_same_lanes(old.state()) || self.placement.is_unsettled() {
             self.place_lanes(cx);
+        }
+        if cx.view.state().settings().version != old.state().settings().version
+            && !self.lifecycle.is_stopping()
+        {
+            self.lanes.open_journals(cx);
         }
         let new = Arc::clone(cx.view);
         let lanes = new.lanes_changed_since(&old);
@@ -195,6 +214,7 @@ impl ShardState {
         }
         let are_logs_stopped = self.lanes.iter().all(|lane| lane.state() == LaneState::Stopped)
             && self.lanes.close_votes(cx)
+            && self.lanes.close_journals(cx)
             && self.placement.is_idle();
         if are_logs_stopped || is_late {
             // Nothing more can be committed. This shard does not wait for its own forwarded requests first, because the

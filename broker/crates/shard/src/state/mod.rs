@@ -71,6 +71,7 @@ use crate::hosted::queues::{Queues, QueuesHandler};
 use crate::hosted::transactions::Coordinators;
 use crate::lanes::Lanes;
 use crate::lanes::inspection::Inspector;
+use crate::lanes::journals::{REPLAY_OWNER, directory_of_journal};
 use crate::lanes::leftovers::LEFTOVERS_OWNER;
 use crate::lanes::partitions::Partitions;
 use crate::lanes::replication::lane_of_vote;
@@ -297,6 +298,7 @@ impl ShardState {
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
             Event::DirectoriesAged { age } => cx.config.age = age,
+            Event::DiskPaced { directory, until } => self.lanes.on_disk_paced(directory, until),
             Event::DirectoryLost { directory } => self.fail_directory_everywhere(cx, directory),
             Event::HealthReported { report } => {
                 self.links.sender(&mut self.connections).broadcast_health(cx, &report)
@@ -322,6 +324,16 @@ impl ShardState {
     fn on_disk(&mut self, cx: &mut Cx<'_>, op: OpId, done: DiskDone) {
         if OpIds::owner(op) == LEFTOVERS_OWNER {
             return self.on_leftovers_disk(cx, done);
+        }
+        if OpIds::owner(op) == REPLAY_OWNER {
+            return self.on_replay_disk(cx, done);
+        }
+        if let Some(directory) = directory_of_journal(OpIds::owner(op)) {
+            if !self.lanes.on_journal_disk(cx, directory, done) {
+                tracing::error!(directory = directory.0, "the redo journal cannot be written");
+                self.fail_directory_everywhere(cx, directory);
+            }
+            return;
         }
         // A disk request's id identifies the lane whose log or vote file issued the request.
         if let Some(lane) = lane_of_vote(OpIds::owner(op)) {

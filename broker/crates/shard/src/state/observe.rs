@@ -214,7 +214,7 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation)
     match lane.log().lost_file() {
         Some(lost) if lane.is_first_copy(lost) => into.faults.push(Fault::FirstCopy { lane: id }),
         Some(lost) => {
-            let (file, predicate) = (lane.log().file_name(lost.sequence), lost.kind.predicate());
+            let (file, predicate) = (lane.log().lost_file_name(lost), lost.kind.predicate());
             let problem = format!("{file} {predicate}").into();
             into.faults.push(Fault::FileLost { lane: id, directory, problem });
         }

@@ -96,6 +96,7 @@ impl ShardState {
             }
             is_settled &= self.lanes.index_of(record.id).is_some() && !is_busy(record);
         }
+        self.lanes.open_journals(cx);
         if cx.is_view_caught_up() && !view.is_incomplete() {
             let lanes = &self.lanes;
             is_settled &=
@@ -200,7 +201,7 @@ impl ShardState {
         true
     }
 
-    /// Creates a lane, and starts the recovery of its log.
+    /// Creates a lane, and starts the recovery of its log. The metadata lane's recovery starts after the journal replay.
     pub(super) fn make_lane(
         &mut self,
         cx: &mut Cx<'_>,
@@ -225,7 +226,7 @@ impl ShardState {
         let is_unusable = self.lanes.is_unusable(cx.config, directory);
         if is_unusable {
             log.fail();
-        } else {
+        } else if id != LaneId::METADATA {
             log.start(&mut cx.io());
         }
         self.lanes.push(Lane::new(id, log));
@@ -250,6 +251,8 @@ impl ShardState {
             }
         }
         self.lanes[lane].on_removed(cx);
+        // An erasure does not wait for brokers that no longer have a replica, so their journals must not keep its records.
+        self.lanes.journals_mut().wipe(cx.now.monotonic);
     }
 
     pub(super) fn on_leftovers_disk(&mut self, cx: &mut Cx<'_>, done: DiskDone) {
@@ -305,12 +308,16 @@ impl ShardState {
             // A follower may have copied batches of a deleted topic since the last report.
             lane.drop_deleted_partitions(cx.view);
         }
+        let erased_segments = lane.log().erasure_state().filter(|state| state.bytes_left == 0);
+        let is_in_journal = erased_segments
+            .is_some_and(|state| !self.lanes.journals_mut().wipe(state.last_erased_at));
+        let lane = &self.lanes[index];
         let (id, log) = (lane.id(), lane.log());
-        // The erased bytes may also remain in the bucket, or in the old files that a disk move left behind.
+        // The erased bytes may also remain in a journal, in the bucket, or in the old files that a disk move left behind.
         let is_elsewhere = |number| {
             let is_in_bucket =
                 cx.view.state().bucket().is_some_and(|bucket| bucket.awaits_erasure(id, number));
-            is_in_bucket || self.placement.leftovers.has_several(id)
+            is_in_journal || is_in_bucket || self.placement.leftovers.has_several(id)
         };
         let erasure = log.erasure_state().map(|state| ErasureProgress {
             number: state.number,

@@ -3,13 +3,15 @@
 
 use corelog_base::account::{Account, Ledger};
 use corelog_base::io::connection::Conn;
-use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::disk::{DirectoryId, OpId};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Now};
 use corelog_controller::admission::AdmissionWait;
+use corelog_log::{OpIds, ReplayError};
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 
 use crate::Shard;
+use crate::lanes::journals::REPLAY_OWNER;
 use crate::lanes::lane::Lane;
 use crate::step::effect::Effects;
 use crate::wire::loans;
@@ -108,7 +110,14 @@ impl Shard {
 
     /// True if a lane has lost a file and is either out of service or still being recopied from other replicas.
     pub fn has_lost_file(&self) -> bool {
-        self.state.lanes.iter().any(|lane| lane.log().lost_file().is_some())
+        let lanes = &self.state.lanes;
+        lanes.iter().any(|lane| lane.log().lost_file().is_some())
+            || matches!(lanes.journals().replay_error(), Some((_, ReplayError::Unreadable { .. })))
+    }
+
+    /// Whether this disk request belongs to the replay of the redo journals.
+    pub fn is_replay(op: OpId) -> bool {
+        OpIds::owner(op) == REPLAY_OWNER
     }
 
     /// Whether this lane's files in this directory are an unfinished copy, as opposed to a log.

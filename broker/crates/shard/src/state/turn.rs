@@ -37,19 +37,13 @@ impl ShardState {
         self.timers.on_turn();
         cx.work.begin_pass();
 
-        if self.are_write_groups_due() && !self.turn_order.has_skipped_waiters {
+        if self.lanes.are_writes_due() && !self.turn_order.has_skipped_waiters {
             self.turn_order.has_skipped_waiters = self.turn_order.has_demand;
         } else {
             self.run_waiters(cx);
         }
 
-        self.lanes.close_write_groups(cx);
-    }
-
-    /// Whether any log is ready to write its open write group, or to offer that write group to the followers.
-    #[inline]
-    fn are_write_groups_due(&self) -> bool {
-        self.lanes.active().any(|lane| lane.log().wants_turn())
+        self.lanes.submit_writes(cx);
     }
 
     /// Runs one time slice, shared by all waiters. The next slice starts after the waiter that used up this slice.
@@ -110,7 +104,13 @@ impl ShardState {
             earliest = earliest.min(pause_end);
         }
 
-        if demand != Demand::None || self.are_write_groups_due() {
+        let journal_due_at = self.lanes.journals().due_at();
+        let is_journal_due = journal_due_at <= cx.now.monotonic;
+        if !is_journal_due {
+            earliest = earliest.min(journal_due_at);
+        }
+
+        if demand != Demand::None || is_journal_due || self.lanes.are_writes_due() {
             self.timers.request_turn(cx);
         }
         self.timers.request_wake(cx, earliest);

@@ -44,6 +44,8 @@ pub struct ShardConfig {
     /// many metadata segments. Such segments may be too small for a snapshot of all the metadata that a broker can
     /// hold.
     pub has_small_metadata: bool,
+    /// Size of each redo journal, in bytes. Tests use tiny journals, or none.
+    pub journal_bytes: Option<u64>,
     /// Controls batching while the disk is busy. When a lane has n write groups in flight, the next write group is
     /// written once it has accumulated n times this many bytes.
     pub gather_bytes: usize,
@@ -155,6 +157,7 @@ impl ShardConfig {
             volumes: Vec::new(),
             log: LogSettings::for_tests(),
             has_small_metadata: false,
+            journal_bytes: Some(256 << 10),
             gather_bytes: limits::GATHER_BYTES_DEFAULT,
             batch_work_max: limits::BATCH_WORK_MAX,
             free_bytes_min: 0,

@@ -68,6 +68,10 @@ counters! {
     /// Write groups that became durable while producers' batches were waiting. Excludes padding and a follower's
     /// replicated writes.
     commits_led,
+    /// Redo journals that were found at startup, because the broker had not stopped cleanly.
+    journals_replayed,
+    /// Write groups that the replay has copied from those journals into their segments.
+    write_groups_restored,
     batches_invalid,
     batches_duplicate,
     batches_out_of_sequence,

@@ -7,7 +7,7 @@ use corelog_base::io::bucket::BucketResult;
 use corelog_base::io::connection::{Conn, DialId, ListenerName, RemoteAddr, Transport};
 use corelog_base::io::disk::{DirectoryId, DiskDone, OpId};
 use corelog_base::io::memory::Piece;
-use corelog_base::io::time::Nanos;
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::io::verify::Verdict;
 use corelog_health::disk_quotas::DiskQuotas;
 use corelog_health::report::OutOfSync;
@@ -59,6 +59,8 @@ pub enum Event {
     /// A file in this data directory was removed or replaced while the broker was running. Nothing more may be written
     /// there.
     DirectoryLost { directory: DirectoryId },
+    /// The disk of this data directory has used up its IOPS budget, so small writes should not begin before `until`.
+    DiskPaced { directory: DirectoryId, until: Monotonic },
     /// This broker has a new health report for the other brokers. Only shard 0 gets this event.
     HealthReported { report: Vec<u8> },
     /// The health evaluation has a new result for clients.

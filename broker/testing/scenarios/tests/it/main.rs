@@ -3,6 +3,7 @@
 
 mod corpora;
 mod purity;
+mod redo_journal;
 mod seeds;
 mod shard;
 mod structure;

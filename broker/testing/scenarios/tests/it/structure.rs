@@ -13,7 +13,7 @@ const SHARD_FOLDERS: [&str; 10] =
 const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
 
 /// The log's folders, lowest first, in the order of the table in its `lib.rs`.
-const LOG_FOLDERS: [&str; 15] = [
+const LOG_FOLDERS: [&str; 16] = [
     "format",
     "step",
     "state",
@@ -22,6 +22,7 @@ const LOG_FOLDERS: [&str; 15] = [
     "read",
     "disk_copy",
     "recover",
+    "redo",
     "repair",
     "retention",
     "compact",

@@ -20,3 +20,11 @@ fn single_bit_flips_are_detected_or_harmless() {
     assert!(total.rebuilt > 0, "no flip hit a footer");
     assert!(total.marked > 100, "hardly a flip hit a batch");
 }
+
+#[test]
+fn single_bit_flip_after_a_crash_with_a_journal_loses_at_most_its_entry() {
+    let flip = |part| Target::build_with_journal(SEED)?.flip(STRIDE, part, 2);
+    let total = add_up(2, 2, flip, FlipCount::add, |_, _, _| ()).unwrap();
+    println!("{total}");
+    assert!(total.harmless > 0 && total.marked > 0);
+}

@@ -107,6 +107,11 @@ fn records_that_imitate_the_log_are_never_taken_for_it() {
 }
 
 #[test]
+fn value_taken_for_a_journal_write_is_caught() {
+    seeds_until_caught(Bug::JournalIdIgnored, 1, FIRST, 200).unwrap();
+}
+
+#[test]
 fn value_taken_for_a_commit_is_caught() {
     let (_, violation) = seeds_until_caught(Bug::ValueTakenForWriteGroup, 1, FIRST, 100).unwrap();
     assert!(violation.to_string().contains("I34"), "{violation}");

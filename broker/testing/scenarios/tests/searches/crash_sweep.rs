@@ -65,3 +65,17 @@ fn crash_after_a_failed_write_or_flush_keeps_acknowledged_records() {
     crash_everywhere(workloads::write_refused, EFFORT);
     crash_everywhere(workloads::flush_refused, EFFORT);
 }
+
+#[test]
+fn crash_with_a_shared_journal_keeps_acknowledged_records() {
+    let effort = Effort { samples: 16, ..EFFORT };
+    crash_everywhere(workloads::journal, effort);
+    crash_everywhere(workloads::journal_quiet, effort);
+    crash_everywhere(workloads::journal_stop, effort);
+}
+
+#[test]
+fn crash_during_a_replay_changes_nothing() {
+    let nested = Effort { samples: 8, nest_every: 60, nest_depth: 2, ..EFFORT };
+    assert!(crash_everywhere(workloads::journal_killed, nested).recoveries_crashed > 10);
+}

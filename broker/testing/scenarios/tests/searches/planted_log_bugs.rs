@@ -50,6 +50,7 @@ found_by_the_sweep! {
     an_ack_before_the_flush_is_found: AckBeforeFlush in appends,
     padding_that_is_not_zeroed_is_found: PaddingNotZeroed in appends,
     a_segment_whose_directory_entry_is_not_durable_is_found: DirectoryNotSynced in rolls,
+    fragment_that_overtakes_a_write_group_is_found: FragmentAfterUnstoredWriteGroup in journal,
     reused_offset_is_found: OffsetReusedAfterCrash in appends,
     truncated_entries_that_reappear_are_found: SupersededResurrected in truncation,
     uncommitted_records_that_are_served_are_found: UncommittedServed in appends,

@@ -394,14 +394,14 @@ mod tests {
         both.extend_from_slice(&new);
         both.resize(8192, 0);
         disks.on_durable_write(0, &[], &old, &Expired::default()).unwrap();
-        disks.on_power_cut(0, &Expired::default(), [&both[..]].into_iter()).unwrap();
+        disks.on_durable_files(0, &Expired::default(), [&both[..]].into_iter()).unwrap();
         assert_eq!(epoch(&disks, 0), Some(4));
         // Entries that were durable before the power cut are not new, whatever their epoch.
         disks.on_durable_write(1, &[], &new, &Expired::default()).unwrap();
         disks.on_durable_write(1, &[], &old, &Expired::default()).unwrap();
-        disks.on_power_cut(1, &Expired::default(), [&both[..]].into_iter()).unwrap();
+        disks.on_durable_files(1, &Expired::default(), [&both[..]].into_iter()).unwrap();
         assert_eq!(epoch(&disks, 1), Some(3));
-        disks.on_power_cut(1, &Expired::default(), [&new[..]].into_iter()).unwrap();
+        disks.on_durable_files(1, &Expired::default(), [&new[..]].into_iter()).unwrap();
         assert_eq!(
             epoch(&disks, 1),
             Some(3),

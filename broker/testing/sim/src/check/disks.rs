@@ -14,6 +14,7 @@ use corelog_protocol::ids::{Epoch, Offset, PartitionId, ProducerId};
 
 use super::expired::{Content, Expired};
 use super::forgeries::is_forged;
+use super::journal::{Fragment, WriteGroupId};
 use crate::check::entries::{Placed, commit_positions, entries};
 use crate::check::record::{StoredRecord, record_ids};
 use crate::trace::{Checked, Violation};
@@ -54,6 +55,8 @@ pub struct Disks {
     held: Vec<BTreeMap<(u32, u64), Id>>,
     /// Every entry that was ever durable, indexed in the same way.
     seen: Vec<BTreeMap<(u32, u64), BTreeSet<Id>>>,
+    /// The write groups that are durable in their segments, by broker.
+    stored: Vec<BTreeSet<WriteGroupId>>,
     /// By lane, epoch and LSN: every entry that was ever durable or sent.
     known: BTreeMap<(u32, u64, u64), Known>,
     /// The lane, LSN and epoch at which each batch is stored.
@@ -143,7 +146,10 @@ fn is_written_again(before: &[u8], bytes: &[u8]) -> bool {
 
 /// The intact data lane entries that have an LSN, starting in this block.
 fn replicated(bytes: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
-    let inside = bytes.get(WRITE_GROUP_HEADER_BYTES..).unwrap_or_default();
+    replicated_entries(bytes.get(WRITE_GROUP_HEADER_BYTES..).unwrap_or_default())
+}
+
+fn replicated_entries(inside: &[u8]) -> impl Iterator<Item = (EntryHeader, &[u8])> {
     // A torn write group may be followed by stale values in its file.
     entries(inside).take_while(|(header, _)| !is_forged(header)).filter(|(header, body)| {
         header.lane.0 != 0 && !header.is_local() && header.check_body(body).is_ok()
@@ -155,6 +161,7 @@ impl Disks {
         Self {
             held: vec![BTreeMap::new(); brokers],
             seen: vec![BTreeMap::new(); brokers],
+            stored: vec![BTreeSet::new(); brokers],
             known: BTreeMap::new(),
             places: BTreeMap::new(),
             records: None,
@@ -198,6 +205,7 @@ impl Disks {
         let mut found = Vec::new();
         let is_again = is_written_again(before, bytes);
         self.written_again += u64::from(is_again);
+        self.stored[broker].insert(WriteGroupId::of_header(bytes));
         for (header, body) in replicated(bytes) {
             self.note(&header, body, expired)?;
             found.extend(self.originals_of(&header));
@@ -209,10 +217,31 @@ impl Disks {
         Ok(found)
     }
 
-    /// Treats the files after a power cut as durable. If several entries are found for an LSN, the last write wins: an
+    /// Records a fragment that has become durable in a redo journal. Returns its entries.
+    pub fn on_durable_fragment(
+        &mut self,
+        broker: usize,
+        fragment: &Fragment<'_>,
+        expired: &Expired,
+    ) -> Result<Vec<(EntryHeader, Id)>, Violation> {
+        let mut found = Vec::new();
+        // If the write group was faster than the journal, its entries may have been replaced since.
+        if !self.stored[broker].contains(&fragment.write_group) {
+            for (header, body) in replicated_entries(fragment.entries) {
+                self.note(&header, body, expired)?;
+                found.extend(self.originals_of(&header));
+            }
+        }
+        for (header, id) in &found {
+            self.hold(broker, (header.lane.0, header.lsn.0), *id);
+        }
+        Ok(found)
+    }
+
+    /// Treats the whole files as durable, as after a power cut. If several entries are found for an LSN, the last write wins: an
     /// entry that was not known to be durable is a write that survived the power cut without an fsync. An entry that is
     /// missing because it was corrupted or has expired is still the last write, so older entries do not replace it.
-    pub fn on_power_cut<'a>(
+    pub fn on_durable_files<'a>(
         &mut self,
         broker: usize,
         expired: &Expired,

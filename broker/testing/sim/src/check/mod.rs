@@ -25,6 +25,7 @@ pub mod forgeries;
 pub mod groups;
 pub mod healing;
 pub mod history;
+pub mod journal;
 pub mod kafka_groups;
 pub mod logs;
 pub mod medium;
@@ -49,7 +50,7 @@ use answers::{AnswerCheck, Request};
 use commits::Commits;
 use corelog_log::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
 use corelog_protocol::Durability;
-use corelog_protocol::entry::EntryKind;
+use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, LaneId, Offset, ProducerId};
 use corelog_protocol::produce::ProduceAck;
 use corelog_replica::{Append, LaneMessage};
@@ -123,9 +124,26 @@ impl Checks {
     pub fn on_durable_write(&mut self, broker: usize, before: &[u8], bytes: &[u8]) -> Checked {
         forgeries::check(bytes.get(WRITE_GROUP_HEADER_BYTES..).unwrap_or_default(), "written")?;
         disks::check_padding(bytes)?;
-        for (header, id) in
-            self.disks.on_durable_write(broker, before, bytes, &self.commits.expired)?
-        {
+        let found = self.disks.on_durable_write(broker, before, bytes, &self.commits.expired)?;
+        self.on_durable_entries(broker, found)
+    }
+
+    /// Called when a write of a redo journal has become durable.
+    pub fn on_durable_journal_write(&mut self, broker: usize, bytes: &[u8]) -> Checked {
+        for fragment in journal::fragments(bytes)? {
+            forgeries::check(fragment.entries, "written")?;
+            let found = self.disks.on_durable_fragment(broker, &fragment, &self.commits.expired)?;
+            self.on_durable_entries(broker, found)?;
+        }
+        Ok(())
+    }
+
+    fn on_durable_entries(
+        &mut self,
+        broker: usize,
+        entries: Vec<(EntryHeader, disks::Id)>,
+    ) -> Checked {
+        for (header, id) in entries {
             self.commits.on_durable(broker, &header, id, &self.disks)?;
             // After damage, this checker learns of commits only from replies, and job removal has no reply. On a single
             // broker, whatever is durable is committed.
@@ -138,14 +156,13 @@ impl Checks {
         Ok(())
     }
 
-    /// Called after a machine has lost power. Whatever its files now hold is durable.
-    pub fn on_power_cut<'a>(
+    /// Called with files whose whole contents are durable: after a power cut, or after a journal replay has fsynced them.
+    pub fn on_durable_files<'a>(
         &mut self,
         broker: usize,
-
         files: impl Iterator<Item = &'a [u8]>,
     ) -> Checked {
-        self.disks.on_power_cut(broker, &self.commits.expired, files)
+        self.disks.on_durable_files(broker, &self.commits.expired, files)
     }
 
     /// Called when a single broker's medium guarantees only `promises`. Returns the records that its partitions have

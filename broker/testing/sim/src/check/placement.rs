@@ -9,6 +9,7 @@ use corelog_controller::State;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::{BrokerId, LaneId};
 
+use super::journal::{entry_headers, is_journal};
 use super::logs::entries_of_write_group;
 use crate::disk::Files;
 use crate::trace::{Checked, Violation};
@@ -16,7 +17,7 @@ use crate::trace::{Checked, Violation};
 /// The data lane of a segment, manifest or vote.
 pub fn lane_of(file: &DiskPath) -> Option<LaneId> {
     let number = file.relative.split(['/', '.']).nth(1)?.parse().ok();
-    number.map(LaneId).filter(|lane| *lane != LaneId::METADATA)
+    number.map(LaneId).filter(|lane| *lane != LaneId::METADATA && !is_journal(file))
 }
 
 /// Whether the metadata places the file's lane in this directory of the broker.
@@ -72,15 +73,22 @@ impl ErasureCheck {
     }
 }
 
-/// Checks every block of the lane's files in all directories, even past the end of the log.
+/// Checks every block of the lane's files in all directories, even past the end of the log, and all journals.
 fn check_erased(before: &State, lane: LaneId, broker: BrokerId, files: &Files) -> Checked {
-    for (file, inode) in files.names().iter().filter(|(file, _)| lane_of(file) == Some(lane)) {
-        let bytes = files.live(*inode);
-        let entries = (0..bytes.len())
-            .step_by(BLOCK_BYTES)
-            .flat_map(|block| entries_of_write_group(&bytes[block..]));
-        let mut batches =
-            entries.map(|(header, _)| header).filter(|header| header.kind == EntryKind::Batch);
+    for (file, inode) in files.names() {
+        let headers: Vec<_> = if is_journal(file) {
+            entry_headers(files.durable(*inode)).filter(|header| header.lane == lane).collect()
+        } else if lane_of(file) == Some(lane) {
+            let bytes = files.live(*inode);
+            let blocks = (0..bytes.len()).step_by(BLOCK_BYTES);
+            blocks
+                .flat_map(|block| entries_of_write_group(&bytes[block..]))
+                .map(|(header, _)| header)
+                .collect()
+        } else {
+            continue;
+        };
+        let mut batches = headers.into_iter().filter(|header| header.kind == EntryKind::Batch);
         if let Some(header) = batches.find(|header| before.is_deleted(header.partition)) {
             let text = format!(
                 "the erasure of lane {lane} is over, and {file:?} of broker {broker} has {header:?}"

@@ -14,7 +14,7 @@ use corelog_base::limits::BLOCK_BYTES;
 
 use crate::disk::SECTOR_BYTES;
 use crate::disk::image::{CORRUPT_BYTE, Image, folder_of};
-use crate::disk::step::{Content, InodeId, Step};
+use crate::disk::step::{InodeId, Step};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
@@ -28,7 +28,7 @@ enum Stage {
 struct Pending {
     id: u64,
     position: u64,
-    content: Content,
+    content: Arc<[u8]>,
     stage: Stage,
 }
 
@@ -203,7 +203,7 @@ impl Files {
     }
 
     /// The content of the writes that an in-flight fsync will make durable.
-    pub fn covered_by(&self, flush: u64) -> impl Iterator<Item = (u64, &Content)> {
+    pub fn covered_by(&self, flush: u64) -> impl Iterator<Item = (u64, &[u8])> {
         let (inode, covers) = match self.barriers.get(&flush) {
             Some(Barrier::Flush { inode, covers }) => (self.inodes.get(inode), covers.as_slice()),
             _ => (None, [].as_slice()),
@@ -211,7 +211,7 @@ impl Files {
         let pending = inode.into_iter().flat_map(|inode| &inode.pending);
         pending
             .filter(|write| covers.contains(&write.id))
-            .map(|write| (write.position, &write.content))
+            .map(|write| (write.position, &*write.content))
     }
 
     pub fn apply(&mut self, step: &Step) {
@@ -284,7 +284,7 @@ impl Files {
             for write in &inode.pending {
                 for start in (0..write.content.len()).step_by(SECTOR_BYTES) {
                     let mut sector = [0; SECTOR_BYTES];
-                    write.content.copy_to(start, &mut sector);
+                    sector.copy_from_slice(&write.content[start..][..SECTOR_BYTES]);
                     let position = write.position + start as u64;
                     let range = position as usize..position as usize + SECTOR_BYTES;
                     let others = inode.pending.iter().any(|other| {
@@ -336,7 +336,9 @@ impl Files {
                     let start = *position as usize;
                     let content = contents.get_mut(inode).expect("listed just now");
                     let target = &mut Arc::make_mut(content)[start..start + SECTOR_BYTES];
-                    write.content.copy_to(start - write.position as usize, target);
+                    target.copy_from_slice(
+                        &write.content[start - write.position as usize..][..SECTOR_BYTES],
+                    );
                 }
                 _ => {}
             }
@@ -426,7 +428,7 @@ impl Files {
         file.bad.retain(|position| !written.contains(position));
         let start = write.position as usize;
         let live = Arc::make_mut(&mut file.live);
-        write.content.copy_to(0, &mut live[start..start + write.content.len()]);
+        live[start..start + write.content.len()].copy_from_slice(&write.content);
     }
 
     fn barrier_end(&mut self, id: u64, ok: bool) {
@@ -447,7 +449,7 @@ impl Files {
                     if covered {
                         let start = write.position as usize;
                         let durable = Arc::make_mut(durable);
-                        write.content.copy_to(0, &mut durable[start..start + write.content.len()]);
+                        durable[start..start + write.content.len()].copy_from_slice(&write.content);
                     }
                     !covered
                 });

@@ -14,7 +14,7 @@ pub mod step;
 pub use files::{Files, Loose};
 pub use image::Image;
 pub use requests::{Fault, SimDisk};
-pub use step::{Content, InodeId, Step};
+pub use step::{InodeId, Step};
 
 /// The unit that a power loss keeps or drops. Devices promise more, but none can be trusted to deliver it.
 pub const SECTOR_BYTES: usize = 512;

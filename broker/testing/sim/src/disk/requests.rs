@@ -16,7 +16,7 @@ use corelog_testkit::SimMemory;
 
 use crate::disk::files::{Files, Loose};
 use crate::disk::image::{Image, name_of};
-use crate::disk::step::{Content, InodeId, Step};
+use crate::disk::step::{InodeId, Step};
 
 /// A fault injected into one request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,11 +106,7 @@ impl SimDisk {
     }
 
     /// Returns the writes that an in-flight fsync will make durable: file, position and content.
-    pub fn covered_by(
-        &self,
-        shard: u16,
-        op: OpId,
-    ) -> impl Iterator<Item = (InodeId, u64, &Content)> {
+    pub fn covered_by(&self, shard: u16, op: OpId) -> impl Iterator<Item = (InodeId, u64, &[u8])> {
         let started = self.started.get(&(shard, op)).into_iter();
         started.flat_map(move |started| {
             let file = match started.request {
@@ -155,13 +151,8 @@ impl SimDisk {
                 let len = *len as usize;
                 assert!(len <= memory.capacity(*slot), "a write longer than its slot");
                 let inode = self.check(shard, *file, *position, len);
-                let content = Content::Bytes(Arc::from(&memory.bytes(*slot)[..len]));
+                let content = Arc::from(&memory.bytes(*slot)[..len]);
                 memory.pin(*slot);
-                self.step(Step::WriteStart { id, inode, position: *position, content });
-            }
-            DiskRequest::Zero { file, position, len } => {
-                let inode = self.check(shard, *file, *position, *len as usize);
-                let content = Content::Zeros(*len as usize);
                 self.step(Step::WriteStart { id, inode, position: *position, content });
             }
             DiskRequest::Read { file, position, slot, len } => {
@@ -225,7 +216,6 @@ impl SimDisk {
                 }
                 memory.release(*slot);
             }
-            DiskRequest::Zero { .. } => self.step(Step::WriteEnd { id, ok }),
             DiskRequest::Flush { .. } => self.step(Step::FlushEnd { id, ok }),
             DiskRequest::SyncFolder { .. } => self.step(Step::SyncEnd { id, ok }),
             _ => {}
@@ -242,12 +232,8 @@ impl SimDisk {
         for (key, Started { request, id }) in std::mem::take(&mut self.started) {
             let is_done = carried_out.contains(&key);
             match request {
-                DiskRequest::Write { .. } | DiskRequest::Zero { .. } if is_done => {
-                    self.step(Step::WriteEnd { id, ok: true })
-                }
-                DiskRequest::Write { .. } | DiskRequest::Zero { .. } => {
-                    self.step(Step::WriteLost { id })
-                }
+                DiskRequest::Write { .. } if is_done => self.step(Step::WriteEnd { id, ok: true }),
+                DiskRequest::Write { .. } => self.step(Step::WriteLost { id }),
                 DiskRequest::Flush { .. } if is_done => self.step(Step::FlushEnd { id, ok: true }),
                 DiskRequest::SyncFolder { .. } if is_done => {
                     self.step(Step::SyncEnd { id, ok: true })
@@ -313,7 +299,6 @@ impl SimDisk {
                 return DiskDone::Space { free_bytes: self.free_bytes(directory) };
             }
             DiskRequest::Write { .. }
-            | DiskRequest::Zero { .. }
             | DiskRequest::Flush { .. }
             | DiskRequest::SyncFolder { .. } => {}
         }
@@ -389,7 +374,6 @@ fn file_of(request: &DiskRequest) -> Option<FileId> {
     match request {
         DiskRequest::Read { file, .. }
         | DiskRequest::Write { file, .. }
-        | DiskRequest::Zero { file, .. }
         | DiskRequest::Flush { file }
         | DiskRequest::Rename { file, .. }
         | DiskRequest::Open { file, .. }

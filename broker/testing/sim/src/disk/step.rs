@@ -8,34 +8,6 @@ use corelog_base::io::disk::DiskPath;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct InodeId(pub u32);
 
-/// The content of a write.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Content {
-    Bytes(Arc<[u8]>),
-    Zeros(usize),
-}
-
-impl Content {
-    pub fn len(&self) -> usize {
-        match self {
-            Content::Bytes(bytes) => bytes.len(),
-            Content::Zeros(len) => *len,
-        }
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
-    /// Copies a range of the content to the start of `target`.
-    pub fn copy_to(&self, start: usize, target: &mut [u8]) {
-        match self {
-            Content::Bytes(bytes) => target.copy_from_slice(&bytes[start..start + target.len()]),
-            Content::Zeros(_) => target.fill(0),
-        }
-    }
-}
-
 /// One step. Writes, file fsyncs and folder fsyncs take time, so they have a start and an end, which share an `id`.
 /// Everything else happens instantly.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,7 +24,7 @@ pub enum Step {
         id: u64,
         inode: InodeId,
         position: u64,
-        content: Content,
+        content: Arc<[u8]>,
     },
     /// If not `ok`, the device refused the write, and any part of it may or may not be on disk.
     WriteEnd {

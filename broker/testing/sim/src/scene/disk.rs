@@ -2,6 +2,7 @@
 
 use corelog_base::io::disk::{DiskDone, DiskError, DiskPath, DiskRequest, ListedFile, OpId};
 use corelog_base::io::memory::Memory;
+use corelog_log::format::journal::Table;
 use corelog_shard::event::Event;
 
 use super::World;
@@ -42,7 +43,12 @@ impl World {
     pub(super) fn is_held(&self, shard: usize, request: &DiskRequest) -> bool {
         let Some(lane) = self.held_lane else { return true };
         let file = match request {
-            DiskRequest::Write { file, .. } | DiskRequest::Zero { file, .. } => *file,
+            DiskRequest::Write { file, slot, .. } => {
+                if let Some(table) = Table::decode_first(self.nodes[shard].memory.bytes(*slot)) {
+                    return table.rows.iter().any(|row| row.lane == lane);
+                }
+                *file
+            }
             DiskRequest::Flush { file } | DiskRequest::Read { file, .. } => *file,
             _ => return false,
         };
@@ -123,10 +129,6 @@ impl World {
                 let range = position as usize..position as usize + len as usize;
                 bytes[range].copy_from_slice(&node.memory.bytes(slot)[..len as usize]);
                 node.memory.release(slot);
-            }
-            DiskRequest::Zero { file, position, len } => {
-                let bytes = self.files.get_mut(&node.files[&file]).ok_or(DiskError::Io)?;
-                bytes[position as usize..position as usize + len as usize].fill(0);
             }
             DiskRequest::Rename { file, to } => {
                 let from = node.files[&file].clone();

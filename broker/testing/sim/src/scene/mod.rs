@@ -91,6 +91,8 @@ pub struct World {
     pub bucket_fault: Option<BucketFault>,
     /// The most work that a shard has counted in one step.
     pub step_work_max: u64,
+    /// How many processes the broker has had.
+    starts: u8,
 }
 
 impl World {
@@ -130,14 +132,18 @@ impl World {
             held_bucket_requests: None,
             bucket_fault: None,
             step_work_max: 0,
+            starts: 0,
         };
         world.make_nodes(shards);
         world
     }
 
     fn make_nodes(&mut self, shards: u16) {
+        self.starts = self.starts.wrapping_add(1);
         for shard in 0..shards {
             let mut config = ShardConfig::new(ShardId(shard), shards, CLUSTER, INCARNATION);
+            // As in a real broker, each process has its own secret, and so its own journal ids.
+            config.secret = corelog_protocol::secret::Secret::new([self.starts; 32]);
             config.lends_idle_memory = false;
             config.log.segment_bytes = 1 << 20;
             config.has_small_metadata = true;
@@ -298,7 +304,7 @@ impl World {
                 let pieces = pieces[range.start as usize..range.end as usize].to_vec();
                 let link = &mut node.links[conn.index as usize];
                 if link.is_stalled {
-                    pieces.iter().for_each(|piece| node.memory.pin(piece.slot));
+                    pieces.iter().for_each(|piece| node.memory.pin_piece(*piece));
                     link.stalled.push_back(pieces);
                 } else {
                     link.inbox.extend(node.memory.take_pieces(pieces));
@@ -392,9 +398,9 @@ impl World {
         found.expect("a counter of this name")
     }
 
-    /// Number of write groups across all of the shard's lanes.
+    /// Number of write groups and fragments across all of the shard's lanes.
     pub fn commits(&self, shard: usize) -> u64 {
         let lanes = self.nodes[shard].shard.lane_counters();
-        lanes.map(|(_, counters)| counters.commits).sum()
+        lanes.map(|(_, counters)| counters.commits + counters.fragments).sum()
     }
 }

@@ -18,35 +18,22 @@ use crate::disk::Image;
 use crate::disk::image::{folder_of, name_of};
 use crate::sweep::rig::Device;
 
-/// Bytes of one block of a file, if they differ from the base.
-#[derive(Clone, Debug)]
-enum Block {
-    Zeros,
-    Bytes(Box<[u8; BLOCK_BYTES]>),
-}
-
 #[derive(Clone, Debug)]
 struct CowFile {
     bytes: u64,
     /// May be shorter than the file, in which case the rest is zeros.
     base: Arc<Vec<u8>>,
     /// Changed blocks by number.
-    blocks: BTreeMap<u32, Block>,
+    blocks: BTreeMap<u32, Box<[u8; BLOCK_BYTES]>>,
 }
 
 impl CowFile {
     fn block(&self, number: u32, target: &mut [u8]) {
         let start = number as usize * BLOCK_BYTES;
         match (self.blocks.get(&number), self.base.get(start..start + BLOCK_BYTES)) {
-            (Some(Block::Bytes(bytes)), _) => target.copy_from_slice(&bytes[..]),
+            (Some(bytes), _) => target.copy_from_slice(&bytes[..]),
             (None, Some(base)) => target.copy_from_slice(base),
-            (Some(Block::Zeros), _) | (None, None) => target.fill(0),
-        }
-    }
-
-    fn zero(&mut self, number: u32) {
-        if self.blocks.contains_key(&number) || number as usize * BLOCK_BYTES < self.base.len() {
-            self.blocks.insert(number, Block::Zeros);
+            (None, None) => target.fill(0),
         }
     }
 }
@@ -82,7 +69,7 @@ impl CowImage {
         let mut block = Box::new([0; BLOCK_BYTES]);
         file.block(number as u32, &mut block[..]);
         block[at] ^= 1 << (bit % 8);
-        file.blocks.insert(number as u32, Block::Bytes(block));
+        file.blocks.insert(number as u32, block);
     }
 
     /// Returns a plain image with the same bytes.
@@ -194,15 +181,10 @@ impl CowDisk {
                 let sources = memory.bytes(slot)[..len as usize].chunks_exact(BLOCK_BYTES);
                 for (number, source) in blocks.zip(sources) {
                     let bytes = Box::new(source.try_into().expect("a whole block"));
-                    self.files[index].blocks.insert(number, Block::Bytes(bytes));
+                    self.files[index].blocks.insert(number, bytes);
                 }
                 memory.unpin(slot);
                 memory.release(slot);
-            }
-            DiskRequest::Zero { file, position, len } => {
-                let index = self.handle(file);
-                let blocks = self.blocks(index, position, len).expect("zeros within their file");
-                blocks.for_each(|number| self.files[index].zero(number));
             }
             DiskRequest::Flush { file } => {
                 self.handle(file);
@@ -271,13 +253,14 @@ mod tests {
 
         let mut memory = SimMemory::new(1);
         let mut disk = CowDisk::load(&first);
-        let file = FileId(1);
+        let (file, slot) = (FileId(1), memory.allocate(BLOCK_BYTES));
+        memory.bytes_mut(slot).fill(0);
         let mut carry_out = |request| {
             disk.start(OpId(1), request, &mut memory);
             disk.finish(OpId(1), None, &mut memory)
         };
         carry_out(DiskRequest::Open { file, path: name.clone() });
-        carry_out(DiskRequest::Zero { file, position: 4096, len: 4096 });
+        carry_out(DiskRequest::Write { file, position: 4096, slot, len: 4096 });
         let bytes = &disk.image().to_image().files[&name];
         assert_eq!((bytes[4095], bytes[4096], bytes[8191], bytes[8192]), (7, 0, 0, 7));
         assert_eq!(*first.to_image().files[&name], [7; 3 * BLOCK_BYTES]);

@@ -6,7 +6,9 @@ use std::fmt;
 use std::rc::Rc;
 
 use corelog_base::io::random::Random;
+use corelog_log::LogFailure;
 
+use crate::check::journal::is_journal;
 use crate::disk::{Files, Loose, Step};
 use crate::sweep::Checked;
 use crate::sweep::cow::CowImage;
@@ -90,6 +92,9 @@ pub fn sweep(trial: &Trial, effort: &Effort, seed: u64, count: &mut Count) -> Ch
         count.prefixes += 1;
         let loose = files.loose();
         count.loose_max = count.loose_max.max(loose.len() as u64);
+        crash_and_lose_journal(trial, &files, steps).map_err(|error| {
+            format!("{}: crash after step {steps}, journal lost: {error}", trial.name)
+        })?;
         for choice in choices(&loose, effort, &mut random) {
             count.crashes += 1;
             let place = || {
@@ -136,6 +141,20 @@ pub fn sweep(trial: &Trial, effort: &Effort, seed: u64, count: &mut Count) -> Ch
         }
     }
     Ok(())
+}
+
+/// Checks I18: if the redo journal is lost after a crash, the log either has everything or refuses to open.
+fn crash_and_lose_journal(trial: &Trial, files: &Files, steps: usize) -> Checked<()> {
+    let mut image = files.crash(|_| false);
+    if image.files.extract_if(.., |path, _| is_journal(path)).count() == 0 {
+        return Ok(());
+    }
+    let image = CowImage::from(image);
+    let mut rig = trial.surveyor.boot(&image, 0);
+    if rig.recover().is_err() && rig.reported.failed == Some(LogFailure::LostFile) {
+        return Ok(());
+    }
+    trial.expected.check(&trial.surveyor.look(&image, 0)?.0, steps)
 }
 
 /// Recovers the image on a recording disk, and then crashes that recovery at every step.

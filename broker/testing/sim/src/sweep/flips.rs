@@ -24,11 +24,11 @@ use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
 
 use crate::disk::Image;
-use crate::sweep::Checked;
 use crate::sweep::cow::CowImage;
 use crate::sweep::life::Life;
 use crate::sweep::rig::{Found, Seen, small_config};
 use crate::sweep::survey::{Survey, Surveyor};
+use crate::sweep::{Checked, workloads};
 
 /// An entry and its byte range in its file.
 #[derive(Clone, Debug)]
@@ -84,6 +84,18 @@ impl Target {
     /// Runs a log to fill a directory: several segments, large and small batches, entries that recovery replays to the
     /// shard, and a tail of small write groups.
     pub fn build(seed: u64) -> Checked<Self> {
+        let target = Self::of_life(Self::fill_segments(seed)?, seed)?;
+        target.demand_variety()?;
+        Ok(target)
+    }
+
+    /// Like [`Self::build`], but the directory is that of a crashed broker, with two lanes whose newest entries are only in
+    /// the redo journal.
+    pub fn build_with_journal(seed: u64) -> Checked<Self> {
+        Self::of_life(workloads::crashed_with_journal(seed)?, seed)
+    }
+
+    fn fill_segments(seed: u64) -> Checked<Life> {
         let partitions: Vec<_> =
             [21, 22, 23].map(|id| (PartitionId(id), Retention::default())).to_vec();
         let ids: Vec<PartitionId> = partitions.iter().map(|(id, _)| *id).collect();
@@ -110,6 +122,10 @@ impl Target {
 
         // An idle log appends a padding write group, which records that the last entries are durable.
         life.idle()?;
+        Ok(life)
+    }
+
+    fn of_life(life: Life, seed: u64) -> Checked<Self> {
         let image = life.rig.disk.settled();
         let trial = life.end("flips");
 
@@ -121,9 +137,7 @@ impl Target {
         let entries = image.files.iter().map(|(path, bytes)| (path.clone(), locate(bytes)));
         let entries: BTreeMap<_, _> = entries.collect();
         let surveyor = trial.surveyor;
-        let target = Self { image, shared, surveyor, intact, entries };
-        target.demand_variety()?;
-        Ok(target)
+        Ok(Self { image, shared, surveyor, intact, entries })
     }
 
     /// Fails if the directory lacks a kind of content, which the sweep would then leave untested.
@@ -164,8 +178,8 @@ impl Target {
         for (path, bytes) in &self.image.files {
             let located = &self.entries[path];
             let inside = |at: u64| located.iter().find(|located| located.bytes.contains(&at));
-            for (index, word) in bytes.chunks(8).enumerate() {
-                let at = index as u64 * 8;
+            for (index, word) in bytes.chunks(4).enumerate() {
+                let at = index as u64 * 4;
                 let entry = inside(at);
                 let in_body = entry.is_some_and(|entry| {
                     at >= entry.bytes.start + ENTRY_HEADER_BYTES as u64 + 8
@@ -293,7 +307,7 @@ fn differs(expected: Option<&Seen>, seen: &Seen) -> String {
     format!("LSN {} at offset {} where {lsn:?} was", seen.lsn, seen.base_offset)
 }
 
-/// Finds the intact entries of a file without using the log's own scanner, by trying every 8-byte-aligned position.
+/// Finds the intact entries of a file without using the log's own scanner, by trying every 4-byte-aligned position.
 fn locate(bytes: &[u8]) -> Vec<Located> {
     let mut located = Vec::new();
     let mut at = 0;
@@ -312,7 +326,7 @@ fn locate(bytes: &[u8]) -> Vec<Located> {
                 located.push(Located { bytes: at as u64..end as u64, lsn, kind, is_local });
                 at = end;
             }
-            None => at += 8,
+            None => at += 4,
         }
     }
     located

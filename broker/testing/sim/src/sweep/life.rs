@@ -1,5 +1,6 @@
 //! One run of a log on a disk that records every step, together with the promises that the log made during the run.
 
+use corelog_base::io::disk::DiskRequest;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::Nanos;
 use corelog_log::{AppendError, Appended, LogConfig, Retention};
@@ -80,6 +81,30 @@ impl Life {
         Ok(self)
     }
 
+    /// Kills the process, whose requests in flight still reach the disk's cache, and recovers the log again. Every entry
+    /// must have been submitted to the disk, so that the recovery finds them all.
+    pub fn kill_and_recover(&mut self, seed: u64) -> Checked<()> {
+        let mut disk = std::mem::take(&mut self.rig.disk);
+        let writes =
+            disk.in_flight().filter(|(.., request)| matches!(request, DiskRequest::Write { .. }));
+        let writes = writes.map(|(shard, op, _)| (shard, op)).collect();
+        disk.abandon(&writes);
+
+        for (step, through) in std::mem::take(&mut self.rig.reported.durable) {
+            self.expected.acknowledge(step, through);
+        }
+        self.rig =
+            Rig::boot(self.config.clone(), disk, seed, self.rig.now.wall.0, &self.partitions);
+        self.rig.shuffle(seed);
+        self.rig.recover().map(drop)
+    }
+
+    /// Appends a batch to the log that shares the journal.
+    pub fn append_to_neighbour(&mut self, value_bytes: usize) {
+        let body = self.body(1, value_bytes);
+        self.rig.append_to_neighbour(&body);
+    }
+
     fn body(&mut self, records: u32, bytes: usize) -> Vec<u8> {
         self.fill += 1;
         batch(records, bytes, self.fill)
@@ -144,8 +169,8 @@ impl Life {
 
     /// Lets the log close its write group, and completes `completions` requests.
     pub fn go_on(&mut self, completions: usize) {
-        if self.rig.log.wants_turn() {
-            self.rig.call(corelog_log::Log::on_turn);
+        if self.rig.wants_turn() {
+            self.rig.turn();
         }
         for _ in 0..completions {
             self.rig.complete_one();

@@ -60,13 +60,17 @@ pub fn crashes(options: &Options, say: &(dyn Fn(&str) + Sync)) -> Checked<Count>
 pub fn flips(options: &Options, say: &(dyn Fn(&str) + Sync)) -> Checked<FlipCount> {
     /// Enough parts to report progress, and to keep threads from waiting long for each other.
     const PARTS: u64 = 64;
-    let target = Target::build(options.seed)?;
-    say(&format!("a directory of {} bits in {} files", target.bits(), target.files()));
-    // The settings of a log cannot be shared between threads, so each part builds the same directory again.
-    let flip = |part| Target::build(options.seed)?.flip(options.flip_stride, part, PARTS);
-    add_up(options.threads, PARTS, flip, FlipCount::add, |part, _, total| {
-        say(&format!("part {} of {PARTS}; so far: {total}", part + 1));
-    })
+    let mut total = FlipCount::default();
+    for build in [Target::build, Target::build_with_journal] {
+        let target = build(options.seed)?;
+        say(&format!("a directory of {} bits in {} files", target.bits(), target.files()));
+        // The settings of a log cannot be shared between threads, so each part builds the same directory again.
+        let flip = |part| build(options.seed)?.flip(options.flip_stride, part, PARTS);
+        total.add(&add_up(options.threads, PARTS, flip, FlipCount::add, |part, _, total| {
+            say(&format!("part {} of {PARTS}; so far: {total}", part + 1));
+        })?);
+    }
+    Ok(total)
 }
 
 /// Sweeps up to `bound` runs of a workload, starting at seed `first`. Returns how many runs it took to catch a planted

@@ -1,18 +1,20 @@
 //! A test rig with one log, one disk and its own clock, which a test can drive to any state.
 //!
 //! The rig executes the log's I/O requests, either in submission order or in an order chosen by a seed, and records the
-//! events that the log reports. It makes no decisions on the log's behalf.
+//! events that the log reports. It makes no decisions on the log's behalf. Like a shard, it replays the redo journal
+//! before it starts the log. A test can add a new journal, and a second log that shares it.
 
 use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskRequest, OpId};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_log::{
-    AppendError, Appended, Body, Io, Log, LogConfig, LogEvent, LogFailure, LogSettings, NewEntry,
-    OpIds, Read, ReadId, RecoveryReport, Retention,
+    AppendError, Appended, Body, Disk, DiskJob, Io, JournalConfig, Log, LogConfig, LogEvent,
+    LogFailure, LogSettings, Logs, NewEntry, OpIds, Read, ReadId, RecoveryReport, RedoJournal,
+    ReplayConfig, ReplayError, ReplayReport, Retention, replay,
 };
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
-use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, PartitionId};
+use corelog_protocol::ids::{ClusterId, Incarnation, LaneId, Lsn, Offset, PartitionId, ShardId};
 use corelog_protocol::secret::Secret;
 use corelog_shard::effect::{Effect, Effects};
 use corelog_testkit::SimMemory;
@@ -65,6 +67,7 @@ pub struct Seen {
 /// The events that the log has reported since it was created.
 #[derive(Default, Debug)]
 pub struct Reported {
+    pub replay: Option<Result<ReplayReport, ReplayError>>,
     pub recovered: Option<RecoveryReport>,
     /// For each `Durable` event, the number of disk steps recorded by then and the durable LSN.
     pub durable: Vec<(usize, Lsn)>,
@@ -92,6 +95,8 @@ impl Found {
 
 pub struct Rig<D> {
     pub log: Log,
+    journal: Option<Journaling>,
+    replay: Option<DiskJob<Result<ReplayReport, ReplayError>>>,
     pub disk: D,
     pub memory: SimMemory,
     pub reported: Reported,
@@ -104,6 +109,29 @@ pub struct Rig<D> {
     /// The next request of this kind fails with an I/O error.
     pub refuse: Option<RequestKind>,
 }
+
+/// A redo journal, and another lane's log that uses it too.
+struct Journaling {
+    journal: RedoJournal,
+    neighbour: Log,
+}
+
+struct BothLogs<'a>([&'a mut Log; 2]);
+
+impl Logs for BothLogs<'_> {
+    fn all(&self) -> impl Iterator<Item = &Log> {
+        self.0.iter().map(|log| &**log)
+    }
+
+    fn get_mut(&mut self, owner: u16) -> &mut Log {
+        self.0[usize::from(owner == NEIGHBOUR_OWNER)]
+    }
+}
+
+const NEIGHBOUR_OWNER: u16 = 4;
+const JOURNAL_OWNER: u16 = 5;
+const REPLAY_OWNER: u16 = 6;
+const NEIGHBOUR_PARTITION: PartitionId = PartitionId(99);
 
 /// Number of iterations after which a log that is still busy counts as hung.
 const ROUNDS_MAX: u32 = 20_000;
@@ -141,6 +169,8 @@ impl<D: Device> Rig<D> {
         let memory = SimMemory::new(random.next_u64());
         let mut rig = Self {
             log: Log::new(config, random, Secret::new([3; 32])),
+            journal: None,
+            replay: None,
             disk,
             memory,
             reported: Reported::default(),
@@ -154,8 +184,39 @@ impl<D: Device> Rig<D> {
         for (partition, retention) in partitions {
             rig.log.open_partition(*partition, *retention);
         }
-        rig.call(|log, io| log.start(io));
+        let LogConfig { directory, incarnation, accepts_lost_files, .. } = *rig.log.config();
+        let config = ReplayConfig { directory, incarnation, accepts_lost_files };
+        let job = async move |disk: Disk| replay(&disk, config).await;
+        rig.replay = Some(rig.call(|_, io| DiskJob::start(io, REPLAY_OWNER, job)));
         rig
+    }
+
+    /// Creates a journal of this size and a second log, and runs until both are ready.
+    pub fn add_journal(&mut self, bytes: u64, seed: u64) -> Checked<()> {
+        let secret = Secret::new([4; 32]);
+        let config =
+            LogConfig { lane: LaneId(2), owner: NEIGHBOUR_OWNER, ..self.log.config().clone() };
+        let directory = config.directory;
+        let mut neighbour = Log::new(config, Random::new(seed), secret.clone());
+        neighbour.open_partition(NEIGHBOUR_PARTITION, Retention::default());
+        self.call(|_, io| neighbour.start(io));
+
+        let config = JournalConfig {
+            directory,
+            shard: ShardId(0),
+            owner: JOURNAL_OWNER,
+            bytes,
+            reserve_bytes: 0,
+        };
+        self.journal =
+            Some(Journaling { journal: RedoJournal::new(config, secret, seed), neighbour });
+        self.settle()
+    }
+
+    /// Appends a batch to the second log, unless that log is busy.
+    pub fn append_to_neighbour(&mut self, body: &[u8]) {
+        let entry = new_entry(EntryKind::Batch, NEIGHBOUR_PARTITION, 1, body);
+        self.call_all(|_, shared, io| _ = shared.expect("a journal").neighbour.append(io, entry));
     }
 
     /// Makes requests complete in random order from now on.
@@ -171,13 +232,20 @@ impl<D: Device> Rig<D> {
 
     /// Makes one call into the log, and executes its effects.
     pub fn call<R>(&mut self, call: impl FnOnce(&mut Log, &mut Io<'_>) -> R) -> R {
+        self.call_all(|log, _, io| call(log, io))
+    }
+
+    fn call_all<R>(
+        &mut self,
+        call: impl FnOnce(&mut Log, Option<&mut Journaling>, &mut Io<'_>) -> R,
+    ) -> R {
         let mut io = Io {
             now: self.now,
             memory: &mut self.memory,
             disk_queue: &mut self.effects,
             ops: &mut self.ops,
         };
-        let result = call(&mut self.log, &mut io);
+        let result = call(&mut self.log, self.journal.as_mut(), &mut io);
         // Handle events first, because an acknowledgment may be sent before any of the effects is executed.
         self.listen();
         for effect in std::mem::take(&mut self.effects.list) {
@@ -188,7 +256,10 @@ impl<D: Device> Rig<D> {
                         DiskRequest::Flush { .. } => RequestKind::Flush,
                         _ => RequestKind::Other,
                     };
-                    if let DiskRequest::Write { slot, len, .. } = &request {
+                    // A replay writes parts of write groups.
+                    if let DiskRequest::Write { slot, len, .. } = &request
+                        && OpIds::owner(op) != REPLAY_OWNER
+                    {
                         check_padding(&self.memory.bytes(*slot)[..*len as usize]);
                     }
                     self.disk.start(op, request, &mut self.memory);
@@ -202,6 +273,7 @@ impl<D: Device> Rig<D> {
     }
 
     fn listen(&mut self) {
+        while self.journal.as_mut().is_some_and(|shared| shared.neighbour.poll_event().is_some()) {}
         while let Some(event) = self.log.poll_event() {
             match event {
                 LogEvent::Recovered(report) => self.reported.recovered = Some(report),
@@ -248,16 +320,61 @@ impl<D: Device> Rig<D> {
     /// to the log's next deadline. Returns false if the log is not waiting for anything.
     pub fn round(&mut self) -> bool {
         let eager = self.shuffle.as_mut().is_some_and(|random| random.chance(1, 3));
-        if self.log.wants_turn() && (!eager || self.in_flight.is_empty()) {
-            self.call(Log::on_turn);
+        if self.wants_turn() && (!eager || self.in_flight.is_empty()) {
+            self.turn();
         } else if !self.in_flight.is_empty() {
             self.complete_one();
-        } else if let Some(deadline) = self.log.next_deadline() {
+        } else if let Some(deadline) = self.next_deadline() {
             self.pass(deadline - self.now.monotonic);
         } else {
             return false;
         }
         true
+    }
+
+    fn next_deadline(&self) -> Option<Monotonic> {
+        let shared = self
+            .journal
+            .iter()
+            .flat_map(|it| [Some(it.journal.due_at()), it.neighbour.next_deadline()]);
+        shared
+            .chain([self.log.next_deadline()])
+            .flatten()
+            .filter(|at| *at != Monotonic::NEVER)
+            .min()
+    }
+
+    pub fn wants_turn(&self) -> bool {
+        let Some(Journaling { journal, neighbour }) = &self.journal else {
+            return self.log.wants_turn(false);
+        };
+        [&self.log, neighbour].iter().any(|log| log.wants_turn(journal.is_writing()))
+            || journal.due_at() <= self.now.monotonic
+    }
+
+    /// Lets the logs write what is due.
+    pub fn turn(&mut self) {
+        self.call_all(|log, shared, io| {
+            let Some(Journaling { journal, neighbour }) = shared else {
+                return log.on_turn(io, None);
+            };
+            neighbour.on_turn(io, Some(journal));
+            log.on_turn(io, Some(journal));
+            journal.finish_turn(io, &mut BothLogs([log, neighbour]));
+        });
+    }
+
+    /// Completes the journal's requests, but no others, until the log has nothing more to do.
+    pub fn settle_journal(&mut self) {
+        loop {
+            let request =
+                self.in_flight.iter().position(|(op, _)| OpIds::owner(*op) == JOURNAL_OWNER);
+            match request {
+                Some(index) => self.complete(index),
+                None if self.wants_turn() => self.turn(),
+                None => return,
+            }
+        }
     }
 
     /// Completes one in-flight request, if there is one.
@@ -269,19 +386,49 @@ impl<D: Device> Rig<D> {
             Some(random) => random.below(self.in_flight.len() as u64) as usize,
             None => 0,
         };
-        let (op, kind) = self.in_flight.remove(chosen);
+        self.complete(chosen);
+        true
+    }
+
+    fn complete(&mut self, index: usize) {
+        let (op, kind) = self.in_flight.remove(index);
         let refused = self.refuse.take_if(|refuse| *refuse == kind).map(|_| DiskError::Io);
         self.now.monotonic = self.now.monotonic + Nanos::from_micros(50);
         let done = self.disk.finish(op, refused, &mut self.memory);
-        self.call(|log, io| log.on_disk(io, op, done));
-        true
+        if OpIds::owner(op) == REPLAY_OWNER {
+            return self.on_replay_done(done);
+        }
+        self.call_all(|log, shared, io| match (OpIds::owner(op), shared) {
+            (NEIGHBOUR_OWNER, Some(shared)) => shared.neighbour.on_disk(io, op, done),
+            (JOURNAL_OWNER, Some(Journaling { journal, neighbour })) => {
+                if !journal.on_disk(io, done, &mut BothLogs([log, neighbour])) {
+                    journal.fail();
+                    log.fail();
+                    neighbour.fail();
+                }
+            }
+            _ => log.on_disk(io, op, done),
+        });
+    }
+
+    fn on_replay_done(&mut self, done: DiskDone) {
+        let mut job = self.replay.take().expect("a replay is running");
+        self.reported.replay = self.call(|_, io| job.on_done(io, done));
+        match self.reported.replay {
+            None => self.replay = Some(job),
+            Some(Ok(_)) => self.call(Log::start),
+            Some(Err(_)) => self.call(|log, _| log.fail()),
+        }
     }
 
     /// Advances time and wakes the log.
     pub fn pass(&mut self, length: Nanos) {
         self.now.monotonic = self.now.monotonic + length;
         self.now.wall.0 += length.as_millis() as i64;
-        self.call(Log::on_wake);
+        self.call_all(|log, shared, io| {
+            log.on_wake(io);
+            shared.into_iter().for_each(|shared| shared.neighbour.on_wake(io));
+        });
     }
 
     /// Runs until `done` returns true. It is a violation if the log fails, stalls or never finishes.
@@ -304,8 +451,8 @@ impl<D: Device> Rig<D> {
     /// Runs until no request is in flight and no turn is due. The clock does not advance to deadlines.
     pub fn settle(&mut self) -> Checked<()> {
         for _ in 0..ROUNDS_MAX {
-            if self.log.wants_turn() {
-                self.call(Log::on_turn);
+            if self.wants_turn() {
+                self.turn();
             } else if !self.complete_one() {
                 return Ok(());
             }
@@ -328,18 +475,7 @@ impl<D: Device> Rig<D> {
         record_count: u32,
         body: &[u8],
     ) -> Result<Appended, AppendError> {
-        let body = Body::Bytes(body);
-        let kind = kind.to_wire();
-        let entry = NewEntry {
-            kind,
-            partition,
-            partition_at: 0,
-            record_count,
-            body,
-            crc_checked: true,
-            producer: None,
-            awaited: true,
-        };
+        let entry = new_entry(kind, partition, record_count, body);
         self.call(|log, io| log.append(io, entry))
     }
 
@@ -363,8 +499,15 @@ impl<D: Device> Rig<D> {
 
     /// Shuts down cleanly, after which the pool must be empty.
     pub fn stop(&mut self) -> Checked<()> {
-        self.call(|log, io| log.stop(io));
+        self.call_all(|log, shared, io| {
+            log.stop(io);
+            shared.into_iter().for_each(|shared| shared.neighbour.stop(io));
+        });
         self.run("a clean stop", |rig| rig.reported.stopped)?;
+        self.settle()?;
+        self.call_all(|log, shared, io| {
+            shared.map(|it| it.journal.close(io, &BothLogs([log, &mut it.neighbour])))
+        });
         self.settle()?;
         match self.memory.leaks().first() {
             Some(leak) => Err(format!("I12: after a clean stop {leak:?}")),
@@ -423,6 +566,24 @@ impl<D: Device> Rig<D> {
         }
         let bytes = self.memory.take_pieces(pieces);
         Ok((answer, bytes))
+    }
+}
+
+fn new_entry(
+    kind: EntryKind,
+    partition: PartitionId,
+    record_count: u32,
+    body: &[u8],
+) -> NewEntry<'_> {
+    NewEntry {
+        kind: kind.to_wire(),
+        partition,
+        partition_at: 0,
+        record_count,
+        body: Body::Bytes(body),
+        crc_checked: true,
+        producer: None,
+        awaited: true,
     }
 }
 

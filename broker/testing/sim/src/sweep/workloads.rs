@@ -16,7 +16,7 @@ use crate::sweep::rig::{RequestKind, small_config};
 pub type Workload = fn(seed: u64, length: usize) -> Checked<Trial>;
 
 /// All workloads, with their names.
-pub const ALL: [(&str, Workload); 8] = [
+pub const ALL: [(&str, Workload); 12] = [
     ("appends", appends),
     ("rolls", rolls),
     ("retention", retention),
@@ -25,6 +25,10 @@ pub const ALL: [(&str, Workload); 8] = [
     ("idle", idle),
     ("write-refused", write_refused),
     ("flush-refused", flush_refused),
+    ("journal", journal),
+    ("journal-quiet", journal_quiet),
+    ("journal-stop", journal_stop),
+    ("journal-killed", journal_killed),
 ];
 
 const A: PartitionId = PartitionId(11);
@@ -242,4 +246,112 @@ fn refused(seed: u64, length: usize, kind: RequestKind, name: &str) -> Checked<T
     demand(life.append(A, 1, 100) == Err(AppendError::Failed), "a failed directory")?;
     life.rig.read_all(A)?;
     Ok(life.end(name))
+}
+
+/// The smallest journal that there is. It wraps around after 16 writes.
+pub const JOURNAL_BYTES: u64 = 64 << 10;
+
+fn begin_with_journal(seed: u64) -> Checked<Life> {
+    let mut life = begin(small_config(), Retention::default(), seed)?;
+    life.rig.add_journal(JOURNAL_BYTES, seed)?;
+    Ok(life)
+}
+
+/// Appends to both logs, with `own_in_8` of 8 entries going to the log that is checked. Some are too large for the journal.
+fn write_to_both(life: &mut Life, seed: u64, count: usize, own_in_8: u64) -> Checked<()> {
+    let mut random = Random::new(seed);
+    for _ in 0..count {
+        let bytes = [20, 90, 300, 700, 1_500, 1_500, 2_500, 9_000][random.below(8) as usize];
+        if random.chance(own_in_8, 8) {
+            let partition = [A, B, C][random.below(3) as usize];
+            life.append_patiently(partition, 1, bytes)?;
+            life.rig.check_visible(partition)?;
+        } else {
+            life.append_to_neighbour(bytes.min(1_500));
+        }
+        life.go_on([0, 1, 2, 2, 3, 6][random.below(6) as usize]);
+    }
+    Ok(())
+}
+
+/// A busy lane shares a journal with another one. The journal wraps around, and the lane rolls its segment.
+pub fn journal(seed: u64, length: usize) -> Checked<Trial> {
+    let mut life = begin_with_journal(seed)?;
+    let mut round = 0;
+    while life.rig.reported.rolls < length as u64
+        || life.rig.log.counters().fragments < 8 * length as u64
+    {
+        round += 1;
+        demand(round < 100, "fragments and rolls")?;
+        write_to_both(&mut life, seed + round, 8, 6)?;
+    }
+    life.durable()?;
+    Ok(life.end("journal"))
+}
+
+/// A quiet lane has fragments in the journal, while the other lane fills the journal several times.
+pub fn journal_quiet(seed: u64, length: usize) -> Checked<Trial> {
+    let mut life = begin_with_journal(seed)?;
+    for round in 0..2 * length as u64 {
+        write_fragments(&mut life, 2)?;
+        write_to_both(&mut life, seed + round, 30, 0)?;
+    }
+    write_fragments(&mut life, 1)?;
+    life.pass(Nanos::from_millis(600), 2)?;
+    Ok(life.end("journal-quiet"))
+}
+
+/// Appends small batches one at a time, until this many have gone to the journal.
+pub fn write_fragments(life: &mut Life, count: u64) -> Checked<()> {
+    let goal = life.rig.log.counters().fragments + count;
+    for number in 0..count + 8 {
+        if life.rig.log.counters().fragments >= goal {
+            return Ok(());
+        }
+        life.append_patiently([A, B, C][number as usize % 3], 2, 300)?;
+        life.rig.settle()?;
+    }
+    demand(false, "fragments")
+}
+
+/// Both logs stop while they have fragments in the journal, and one in flight.
+pub fn journal_stop(seed: u64, length: usize) -> Checked<Trial> {
+    let mut life = begin_with_journal(seed)?;
+    write_to_both(&mut life, seed, 6 * length, 4)?;
+    write_fragments(&mut life, 2)?;
+    life.append_patiently(A, 1, 600)?;
+    life.go_on(0);
+    life.rig.stop()?;
+    Ok(life.end("journal-stop"))
+}
+
+/// The process is killed during a journal write, so the replay reads bytes that are only in the disk's cache.
+pub fn journal_killed(seed: u64, length: usize) -> Checked<Trial> {
+    let mut life = begin_with_journal(seed)?;
+    write_to_both(&mut life, seed, 4 * length, 4)?;
+    write_fragments(&mut life, 3)?;
+    // Either the fragment or, with a large batch, its write group is in flight.
+    life.append_patiently(A, 1, [1_200, 1_200, 5_000][seed as usize % 3])?;
+    life.go_on(0);
+    life.kill_and_recover(seed)?;
+    demand(
+        matches!(life.rig.reported.replay, Some(Ok(report)) if report.journals == 1),
+        "a replay",
+    )?;
+    life.append_patiently(B, 1, 100)?;
+    life.durable()?;
+    Ok(life.end("journal-killed"))
+}
+
+/// Returns a run whose newest entries are only in the journal. A later journal write proves that they were durable.
+pub fn crashed_with_journal(seed: u64) -> Checked<Life> {
+    let mut life = begin_with_journal(seed)?;
+    write_to_both(&mut life, seed, 10, 4)?;
+    life.pass(Nanos::from_secs(1), 3)?;
+    for _ in 0..3 {
+        life.append_to_neighbour(100);
+        write_fragments(&mut life, 1)?;
+    }
+    life.pass(Nanos::from_millis(60), 1)?;
+    Ok(life)
 }

@@ -1,5 +1,5 @@
-//! A producer whose records mimic the log's own structures: entries, write group headers, footers, and whole segment
-//! files.
+//! A producer whose records mimic the log's own structures: entries, write group headers, footers, journal
+//! writes, and whole segment files.
 //!
 //! The forger knows the formats, and everything that a consumer can fetch: a lane's epoch, LSNs, partitions and
 //! offsets. It guesses upcoming LSNs, and aligns its bytes with the segment's blocks. It does not know the nonce of a
@@ -10,6 +10,7 @@ use std::ops::Range;
 use corelog::{Durability, Header, Record};
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_log::format::footer::{TRAILER_BYTES, Trailer};
+use corelog_log::format::journal::{self, Row, TableHeader};
 use corelog_log::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::checksum::crc32c;
@@ -35,6 +36,13 @@ const FRAME_OVERHEAD_BYTES: usize = 1024;
 #[derive(Debug)]
 pub struct Forger {
     sender: Sender,
+}
+
+/// The kind of file whose structures a record imitates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Target {
+    Segment,
+    Journal,
 }
 
 /// The part of a record that carries the forged bytes.
@@ -69,14 +77,16 @@ impl Forger {
         let topic = cx.below(cx.plan().topics.len() as u64) as usize;
         let partition = cx.below(topics.partitions_of(cx, topic).into()) as u32;
         let copied = if cx.chance(1, 40) { copy_segment(cx) } else { None };
-        if let Some(blocks) = copied.or_else(|| forge_blocks(cx, topic, partition)) {
-            self.send(cx, topic, partition, &blocks);
+        let target =
+            if copied.is_none() && cx.chance(1, 4) { Target::Journal } else { Target::Segment };
+        if let Some(blocks) = copied.or_else(|| forge_blocks(cx, target, topic, partition)) {
+            self.send(cx, target, topic, partition, &blocks);
         }
     }
 
-    /// Sends a record in which `blocks` start at a block boundary of the segment, provided that its batch is the first
-    /// in a write group.
-    fn send(&self, cx: &mut Cx, topic: usize, partition: u32, blocks: &[u8]) {
+    /// Sends a record in which `blocks` start at a block boundary of the file, provided that its batch is the first in a
+    /// write group, or alone in a journal write.
+    fn send(&self, cx: &mut Cx, target: Target, topic: usize, partition: u32, blocks: &[u8]) {
         let field = [Field::Key, Field::Value, Field::Value, Field::Header][cx.below(4) as usize];
         let carried_bytes = BLOCK_BYTES + blocks.len();
         let value_bytes = CARRIER_BYTES + if field == Field::Value { carried_bytes } else { 0 };
@@ -86,7 +96,11 @@ impl Forger {
             cx.checks_mut().history.set_extra_bytes(id, carried_bytes);
         }
 
-        let position = Carrier::position_in_write_group(id, field, carried_bytes);
+        let entry_start = match target {
+            Target::Segment => WRITE_GROUP_HEADER_BYTES,
+            Target::Journal => journal::fragments_start(1),
+        };
+        let position = entry_start + Carrier::position_in_entry(id, field, carried_bytes);
         let mut carried = vec![0; carried_bytes];
         carried[BLOCK_BYTES - position..][..blocks.len()].copy_from_slice(blocks);
 
@@ -110,8 +124,8 @@ impl Carrier {
         Self { key, value, header: carried_in(Field::Header).to_vec() }
     }
 
-    /// Returns the position of the carried bytes in a write group that starts with their record.
-    fn position_in_write_group(id: RecordId, field: Field, carried_bytes: usize) -> usize {
+    /// Returns the position of the carried bytes in their entry.
+    fn position_in_entry(id: RecordId, field: Field, carried_bytes: usize) -> usize {
         const PROBE: u8 = 0xa5;
         let Self { key, value, header } = Self::new(id, field, &vec![PROBE; carried_bytes]);
         let headers = [Header { name: "carried", value: Some(&header) }];
@@ -119,7 +133,7 @@ impl Carrier {
             NewRecord { timestamp: 0, key: Some(&key), value: Some(&value), headers: &headers };
         let batch = batch_of(&record);
         let start = batch.windows(64).position(|bytes| bytes == [PROBE; 64]);
-        WRITE_GROUP_HEADER_BYTES + ENTRY_HEADER_BYTES + start.expect("the batch has the probe")
+        ENTRY_HEADER_BYTES + start.expect("the batch has the probe")
     }
 }
 
@@ -140,7 +154,7 @@ fn copy_segment(cx: &mut Cx) -> Option<Vec<u8>> {
 
 /// Forges one or two blocks of log structures for this partition's lane. Returns `None` until the lane has a batch to
 /// imitate.
-fn forge_blocks(cx: &mut Cx, topic: usize, partition: u32) -> Option<Vec<u8>> {
+fn forge_blocks(cx: &mut Cx, target: Target, topic: usize, partition: u32) -> Option<Vec<u8>> {
     let topic = cx.latest_metadata().topic(&topic_name(topic))?;
     let lane = topic.assignments.get(partition as usize)?.lane;
     let newest = cx.checks().disks.newest_of(lane.0);
@@ -150,8 +164,40 @@ fn forge_blocks(cx: &mut Cx, topic: usize, partition: u32) -> Option<Vec<u8>> {
         return None;
     }
 
+    if target == Target::Journal {
+        return Some(forge_journal_write(cx, &models));
+    }
     let blocks = (0..1 + cx.below(2)).map(|_| forge_block(cx, &models));
     Some(blocks.collect::<Vec<_>>().concat())
+}
+
+/// Forges a journal write that claims to be the newest one, so that a replay would skip all real writes. The forger can
+/// guess the journal's size and a block in it, but not its id.
+fn forge_journal_write(cx: &mut Cx, models: &[EntryHeader]) -> Vec<u8> {
+    let ring_bytes = BLOCK_BYTES as u64 * [64, 128][cx.below(2) as usize];
+    let position = (ring_bytes << 20) + BLOCK_BYTES as u64 * cx.below(8);
+    let journal_id = cx.random().next_u64();
+    let table = TableHeader {
+        journal_id,
+        ring_bytes,
+        position,
+        oldest: position,
+        bytes: BLOCK_BYTES as u32,
+    };
+
+    let forged = forge_block(cx, models);
+    let row = WriteGroupHeader::decode(&forged).map(|header| {
+        let (start, length) = (WRITE_GROUP_HEADER_BYTES, BLOCK_BYTES / 2);
+        let header = WriteGroupHeader { length: length as u32, ..header };
+        let crc = crc32c(&forged[start..length]);
+        Row { lane: models[0].lane, crc, sequence: cx.below(40), start: start as u32, header }
+    });
+    let mut write = vec![0; journal::fragments_start(1)];
+    write.extend(&forged[WRITE_GROUP_HEADER_BYTES..]);
+    write.truncate(BLOCK_BYTES);
+    table.encode(row.as_slice(), &mut write);
+    cx.count("journal writes forged");
+    write
 }
 
 /// Forges a block that starts like a write group and ends like a footer. `models` are the lane's newest batches.

@@ -12,7 +12,6 @@ use super::World;
 use super::machine::DueCut;
 use super::plan::{Aimed, CutStyle, FaultKind, Moment, Victim};
 use crate::check::forgeries::is_forged;
-use crate::disk::Content;
 
 /// How long (ns) a broker stays down after a power cut that was aimed at a forgery.
 const FORGERY_DOWN: u64 = 50_000_000;
@@ -66,10 +65,9 @@ impl World {
     /// forger could achieve this by producing up to that LSN and waiting for a restart.
     pub(super) fn aim_at_forgery(&mut self, broker: usize, shard: u16, op: OpId) {
         let disk = &self.machines[broker].disk;
-        let is_hit = disk.covered_by(shard, op).any(|(inode, _, content)| match content {
-            Content::Bytes(commit) => is_continued_by_forgery(commit, disk.files().live(inode)),
-            _ => false,
-        });
+        let is_hit = disk
+            .covered_by(shard, op)
+            .any(|(inode, _, write)| is_continued_by_forgery(write, disk.files().live(inode)));
 
         // If the plan has no power cuts, its checkers may rely on there being none.
         let is_cut = |(_, fault): &(u64, FaultKind)| matches!(fault, FaultKind::PowerCut { .. });

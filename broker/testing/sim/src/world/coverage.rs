@@ -27,6 +27,9 @@ const ALL: &[&str] = &[
     "topics deleted",
     "partitions added",
     "log_starts_moved",
+    "fragments",
+    "journals_replayed",
+    "write_groups_restored",
     "files lost",
     "kills",
     "power losses",
@@ -285,6 +288,7 @@ pub const GROWING_CLUSTER: &[&str] = &[
 pub const FORGER: &[&str] = &[
     "records with forged contents",
     "segment files copied into records",
+    "journal writes forged",
     "segments_recycled",
     "power cuts before a forged entry",
 ];

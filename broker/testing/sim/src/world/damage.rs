@@ -4,8 +4,9 @@
 
 use std::sync::Arc;
 
-use corelog_base::io::disk::{DiskError, DiskRequest};
+use corelog_base::io::disk::{DiskError, DiskRequest, OpId};
 use corelog_base::limits::BLOCK_BYTES;
+use corelog_shard::Shard;
 
 use super::World;
 use super::corruption::is_data;
@@ -56,16 +57,20 @@ impl World {
         &mut self,
         broker: usize,
         shard: usize,
+        op: OpId,
         order: &DiskRequest,
     ) -> Option<Fault> {
         let machine = &mut self.machines[broker];
         let fits = |fault: &DiskFault| match (fault, order) {
-            (DiskFault::RefuseWrite, DiskRequest::Write { .. } | DiskRequest::Zero { .. }) => true,
+            (DiskFault::RefuseWrite, DiskRequest::Write { .. }) => true,
             (DiskFault::RefuseFlush, DiskRequest::Flush { .. }) => true,
             (DiskFault::RefuseRead, DiskRequest::Read { .. }) => true,
             (DiskFault::Lose | DiskFault::Misdirect, DiskRequest::Write { file, position, .. }) => {
                 let file = machine.disk.open_file(shard as u16, *file);
-                *position >= HEADER_BYTES && file.is_some_and(|(path, _)| is_data(path))
+                // The checkers learn of a lost write's entries by parsing it, but a replay writes parts of write groups.
+                *position >= HEADER_BYTES
+                    && file.is_some_and(|(path, _)| is_data(path))
+                    && !Shard::is_replay(op)
             }
             _ => false,
         };

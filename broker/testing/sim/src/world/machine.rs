@@ -258,6 +258,13 @@ impl World {
         config.options.pools = pools.to_vec();
         config.log.lanes_per_shard = self.plan.lanes_per_shard.into();
         config.log.segment_bytes = self.plan.segment_bytes;
+        // The smallest journal wraps around every few writes. The largest has room for the forger's records.
+        config.journal_bytes = match self.plan.seed % 11 {
+            0 => None,
+            1..=4 if !self.plan.has_forger => Some(64 << 10),
+            5..=7 => Some(256 << 10),
+            _ => Some(512 << 10),
+        };
         config.retention_every = Nanos(self.plan.retention_every);
         config.has_small_metadata = true;
         config.groups = crate::workload::groups::SETTINGS;

@@ -8,6 +8,7 @@ use corelog_shard::event::Event;
 use super::machine::DueCut;
 use super::plan::{CutStyle, Theme};
 use super::{Action, World};
+use crate::check::journal::is_journal;
 use crate::disk::{Loose, SimDisk};
 
 impl World {
@@ -106,7 +107,10 @@ impl World {
         });
         let decays = self.plan.theme == Theme::Decay;
         let has_bad = decays && self.corrupt_under_head(broker, &mut image, &lost_sectors);
-        let checked = self.checks.on_power_cut(broker, image.contents());
+        // What a journal has kept counts once it is replayed.
+        let files = image.files.iter().filter(|(path, _)| !is_journal(path));
+        let checked =
+            self.checks.on_durable_files(broker, files.map(|(_, bytes)| bytes.as_slice()));
         self.check(checked);
         if is_damaging {
             self.damage(&mut image);

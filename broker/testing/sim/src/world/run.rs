@@ -64,7 +64,7 @@ pub fn seeds_until_caught(
         let plan = if KAFKA_BUGS.contains(&bug) { plan.with_kafka() } else { plan };
         let plan = if bug == Bug::ExpiredRecordSent { plan.with_deadlines() } else { plan };
         let plan = if Bug::POOLS.contains(&bug) { plan.with_pools() } else { plan };
-        let plan = if bug == Bug::ValueTakenForWriteGroup { plan.with_forger() } else { plan };
+        let plan = if Bug::FORGER.contains(&bug) { plan.with_forger() } else { plan };
         let is_transactional =
             Bug::TRANSACTIONS.contains(&bug) || bug == Bug::RetryForgetsLostAnswer;
         let plan = if is_transactional { plan.with_transactions() } else { plan };

@@ -1,9 +1,11 @@
 //! Steps the shards, and executes their effects.
 
 use corelog_base::io::connection::Conn;
-use corelog_base::io::disk::{DiskRequest, OpId};
+use corelog_base::io::disk::{DirectoryId, DiskRequest, OpId};
 use corelog_base::io::memory::{Memory, Piece};
+use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::ShardId;
+use corelog_shard::Shard;
 use corelog_shard::effect::Effect;
 use corelog_shard::event::Event;
 
@@ -12,8 +14,9 @@ use super::machine::Process;
 use super::streams::{Owner, Reading};
 use super::{Action, BrokerAction, World};
 use crate::check::Checks;
+use crate::check::journal::is_journal;
 use crate::check::memory::check_closed;
-use crate::disk::{Content, Fault};
+use crate::disk::Fault;
 use crate::steps::{brief, effect_number, event_number};
 
 impl World {
@@ -211,7 +214,7 @@ impl World {
         if self.plan.grows {
             self.aim(self.moment_of_request(broker, &request), broker, broker);
         }
-        let fault = self.draw_fault(broker, shard, &request);
+        let fault = self.draw_fault(broker, shard, op, &request);
         let at = self.now + self.disk_delay(broker, &request);
         let machine = &mut self.machines[broker];
         let Some(process) = &mut machine.process else { return };
@@ -224,9 +227,7 @@ impl World {
 
     fn disk_delay(&mut self, broker: usize, request: &DiskRequest) -> u64 {
         let most = match request {
-            DiskRequest::Read { .. } | DiskRequest::Write { .. } | DiskRequest::Zero { .. } => {
-                self.plan.disk_latency / 2
-            }
+            DiskRequest::Read { .. } | DiskRequest::Write { .. } => self.plan.disk_latency / 2,
             DiskRequest::Flush { .. } | DiskRequest::SyncFolder { .. } => self.plan.disk_latency,
             _ => self.plan.disk_latency / 4,
         };
@@ -252,6 +253,12 @@ impl World {
         let Some(process) = &mut machine.process else { return };
         let done = machine.disk.finish(shard as u16, op, fault, &mut process.shards[shard].memory);
         self.checks.reserve.on_disk_done(&done, self.plan.segment_bytes);
+        // In some runs the disks have an IOPS limit, so that small writes are held back.
+        if self.plan.seed % 6 == 1 && self.random.chance(1, 4) {
+            let directory = DirectoryId(self.random.below(self.plan.directories.into()) as u16);
+            let until = Monotonic(self.now + self.random.below(2_000_000));
+            self.step(broker, shard, Event::DiskPaced { directory, until });
+        }
         self.step(broker, shard, Event::Disk { op, done });
     }
 
@@ -259,12 +266,21 @@ impl World {
     pub(super) fn note_flushed(&mut self, broker: usize, shard: u16, op: OpId) {
         let mut checked = Ok(());
         let disk = &self.machines[broker].disk;
-        for (inode, position, content) in disk.covered_by(shard, op) {
-            let Content::Bytes(bytes) = content else { continue };
-            if self.plan.grows
-                && disk.files().name_of(inode).is_some_and(|file| self.is_copy(broker, file))
-            {
+        for (inode, position, bytes) in disk.covered_by(shard, op) {
+            let file = disk.files().name_of(inode);
+            if self.plan.grows && file.is_some_and(|file| self.is_copy(broker, file)) {
                 continue;
+            }
+            if file.is_some_and(is_journal) {
+                checked =
+                    checked.and_then(|()| self.checks.on_durable_journal_write(broker, bytes));
+                continue;
+            }
+            // A replay writes parts of write groups, which cannot be parsed on their own.
+            if Shard::is_replay(op) {
+                checked =
+                    self.checks.on_durable_files(broker, [disk.files().live(inode)].into_iter());
+                break;
             }
             // A misdirected write may have landed there.
             let before =

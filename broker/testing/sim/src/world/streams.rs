@@ -629,7 +629,7 @@ impl World {
         };
         let mut bytes = Vec::new();
         for piece in pieces {
-            sim.memory.pin(piece.slot);
+            sim.memory.pin_piece(*piece);
             bytes.extend_from_slice(sim.memory.piece(*piece));
         }
         self.overhear(stream, end, &bytes);

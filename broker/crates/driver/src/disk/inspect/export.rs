@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
 use corelog_protocol::batch::{BatchView, Record};
@@ -51,6 +50,14 @@ pub fn export(
             ));
         }
     }
+    for lane in lanes
+        .iter()
+        .filter(|lane| inspection.lane(**lane).is_some_and(|found| found.has_lost_journal))
+    {
+        problems.push(format!(
+            "Lane {lane} has lost its redo journal, and with it its latest records."
+        ));
+    }
     let mut codec = Codec::default();
     for segment in &inspection.segments {
         let is_of_topic = lanes.iter().any(|lane| {
@@ -84,8 +91,9 @@ pub fn export(
         let (_, Ok(file)) = (scanned, File::open(&segment.path)) else { continue };
         for (partition, entry, position) in batches {
             let mut body = vec![0; entry.body_len as usize];
-            let plain = file
-                .read_exact_at(&mut body, position)
+            let plain = segment
+                .replayed
+                .read(&file, &mut body, position)
                 .ok()
                 .and_then(|()| codec.unpack(&body).ok());
             let Some(batch) =

@@ -22,6 +22,7 @@ use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, Position};
 
 use crate::disk::identity::Identity;
+use crate::disk::offline::{ChangedBlocks, Overlay};
 
 /// Bytes per read.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -34,6 +35,8 @@ pub struct Segment {
     pub condition: Condition,
     /// The segment's header and related facts. `None` if the file is not part of the log.
     pub valid: Option<ValidSegment>,
+    /// The blocks that the next startup will restore from the redo journal.
+    pub replayed: ChangedBlocks,
 }
 
 /// A segment's header, together with what the later segments reveal about this segment's entries.
@@ -68,14 +71,21 @@ pub enum Condition {
 
 impl Segment {
     pub fn new(path: PathBuf, file_bytes: u64, condition: Condition) -> Self {
-        Self { path, file_bytes, live_bytes: 0, condition, valid: None }
+        Self {
+            path,
+            file_bytes,
+            live_bytes: 0,
+            condition,
+            valid: None,
+            replayed: ChangedBlocks::default(),
+        }
     }
 
     /// Reads the file, passes its intact entries to `visit`, and returns its write groups. The later segments prove
     /// that the log was durable up to `durable_end`.
     ///
     /// A torn write group can contain old record values in place of its entries (I34). If a write group's digest cannot
-    /// be verified, its entries are therefore visited last, and only if the write group turns out to have been durable.
+    /// be verified, its entries are therefore visited last, and only those that turn out to have been durable.
     pub fn scan(
         &self,
         header: &SegmentHeader,
@@ -95,7 +105,7 @@ impl Segment {
                 } else if write_group.has_foreign_entries() {
                     entries.clear();
                 } else {
-                    unverified.push((write_group.end_lsn, std::mem::take(&mut entries)));
+                    unverified.append(&mut entries);
                 }
                 write_groups.push(write_group);
             }
@@ -108,7 +118,7 @@ impl Segment {
         let mut piece = Vec::new();
         while let Some(position) = scanner.wants() {
             piece.resize(PIECE_BYTES.min(self.file_bytes - position) as usize, 0);
-            file.read_exact_at(&mut piece, position)?;
+            self.replayed.read(&file, &mut piece, position)?;
             scanner.feed(position, &piece, &mut on_item);
         }
 
@@ -116,11 +126,7 @@ impl Segment {
             .iter()
             .map(|write_group| write_group.durable_end)
             .fold(durable_end, Lsn::max);
-        for (end_lsn, entries) in unverified {
-            if end_lsn <= attested {
-                entries.iter().for_each(&mut visit);
-            }
-        }
+        unverified.iter().filter(|entry| entry.header.next_lsn() <= attested).for_each(visit);
         Ok(write_groups)
     }
 
@@ -140,6 +146,8 @@ pub struct LaneFiles<'a> {
     pub directory: &'a Path,
     pub lane: LaneId,
     pub identity: Identity,
+    /// What a replay of the directory's redo journals would change.
+    pub replayed: &'a Overlay,
 }
 
 /// Stored batches of a partition or topic.
@@ -190,6 +198,7 @@ impl Lane {
                     void_from: lane.superseded_from,
                     durable_end: lane.durable_end,
                 });
+                segment.replayed = files.replayed.get(&segment.path).cloned().unwrap_or_default();
                 let scanned = lane.scan(&mut segment, &header, metadata);
                 segment.condition =
                     scanned.unwrap_or_else(|error| Condition::Damaged(error.to_string()));
@@ -302,6 +311,10 @@ impl Lane {
             is_whole = write_group.position == position
                 && (write_group.is_whole() || write_group.whole_end >= self.superseded_from);
             if !is_whole {
+                // The redo journal makes a write group's first entries durable before the rest.
+                if write_group.position == position {
+                    lsn = lsn.max(write_group.whole_end);
+                }
                 break;
             }
             (position, lsn) = (write_group.end_position, write_group.end_lsn);
@@ -450,6 +463,7 @@ mod tests {
         };
         assert_eq!(epochs_with(&second, 0), [1, 1]);
         assert_eq!(epochs_with(&[], 2), [1], "a durable commit keeps its intact entries");
+        assert_eq!(epochs_with(&[], 1), [1], "the redo journal made the first entry durable");
         for (stored_second, durable_end) in [(vec![], 0), (entry(1, 99), 0), (entry(1, 99), 2)] {
             assert_eq!(epochs_with(&stored_second, durable_end), [0_u64; 0]);
         }

@@ -1,5 +1,5 @@
 //! `corelogd inspect`: verifies the data directories of a stopped broker, and reports their space usage. Never writes
-//! to them.
+//! to them. After a crash, it reads the segments as they will be once the redo journals are replayed.
 
 mod export;
 mod lane;
@@ -7,21 +7,25 @@ mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::{fmt, fs};
+use std::{fmt, fs, io};
 
 use corelog_base::io::disk::DirectoryId;
+use corelog_base::limits::BLOCK_BYTES;
 use corelog_controller::metadata::Metadata;
 use corelog_controller::raft::LogReplay;
 use corelog_controller::{LaneRecord, Placement, State};
-use corelog_log::LossKind;
 use corelog_log::format::manifest::Manifest;
+use corelog_log::format::name;
+use corelog_log::{LossKind, ReplayConfig};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId, Position};
 use corelog_replica::VoteRecord;
 pub use export::{ExportedRecord, export};
 use lane::{Condition, Lane, LaneFiles, Segment, Usage};
 pub(crate) use version::{check_cluster_version, check_no_restore_point};
 
-use super::{identity, recover};
+use super::identity::{self, Identity};
+use super::offline::{OfflineDisk, Overlay};
+use super::recover;
 use crate::StartError;
 use crate::process::start;
 
@@ -50,6 +54,7 @@ pub(crate) struct FoundLane {
     pub position: Position,
     /// Durable entries are corrupt or missing.
     pub is_damaged: bool,
+    has_lost_journal: bool,
     log_starts: BTreeMap<PartitionId, Offset>,
 }
 
@@ -60,13 +65,10 @@ impl Inspection {
     /// If a directory is in use, cannot be read, or is not a data directory. Damage is not an error.
     pub fn read(directories: &[PathBuf]) -> Result<Self, StartError> {
         let locks = directories.iter().map(start::lock).collect::<Result<Vec<_>, _>>()?;
+        let read = directories.iter().map(|directory| read_identity_and_journals(directory));
+        let read = read.collect::<Result<Vec<_>, _>>()?;
         let (mut lanes, mut recovered) = (Vec::new(), None);
-        for directory in directories {
-            let no_identity = || {
-                let path = directory.join(identity::FILE);
-                StartError::directory(&path, "read", std::io::ErrorKind::NotFound.into())
-            };
-            let identity = identity::read(directory)?.ok_or_else(no_identity)?;
+        for (directory, &(identity, ref replayed)) in directories.iter().zip(&read) {
             recovered = recovered.or(recover::read_any_metadata(directory)?);
             let has_metadata = identity.directory_index == identity.metadata_directory.0;
             let is_in_use = |lane: &LaneId| *lane != LaneId::METADATA || has_metadata;
@@ -75,6 +77,7 @@ impl Inspection {
                     directory,
                     lane,
                     identity,
+                    replayed,
                 }),
             );
         }
@@ -105,6 +108,13 @@ impl Inspection {
             {
                 let reason = "the file is missing or unreadable, so lost segments may go unnoticed";
                 inspection.add_damaged(manifest_path(&files), Condition::Damaged(reason.into()));
+            }
+            let has_lost_journal = manifest.journal.is_needed;
+            if has_lost_journal {
+                let reason =
+                    format!("lane {id} needs a redo journal that is missing or incomplete");
+                inspection
+                    .add_damaged(files.directory.join(name::JOURNALS), Condition::Damaged(reason));
             }
             // Skip the check for a single-replica lane, because such a lane does not use its vote file even if the file
             // exists.
@@ -138,7 +148,8 @@ impl Inspection {
             let found = FoundLane {
                 directory: DirectoryId(files.identity.directory_index),
                 position: lane.position,
-                is_damaged: lane.segments.iter().any(Segment::is_damaged),
+                is_damaged: has_lost_journal || lane.segments.iter().any(Segment::is_damaged),
+                has_lost_journal,
                 log_starts: lane.log_starts,
             };
             inspection.segments.extend(lane.segments);
@@ -223,12 +234,39 @@ impl Inspection {
     }
 }
 
+/// Returns a data directory's identity, and what a replay of its redo journals would change.
+fn read_identity_and_journals(directory: &Path) -> Result<(Identity, Overlay), StartError> {
+    let no_identity = || {
+        StartError::directory(
+            &directory.join(identity::FILE),
+            "read",
+            io::ErrorKind::NotFound.into(),
+        )
+    };
+    let identity = identity::read(directory)?.ok_or_else(no_identity)?;
+
+    // Lost files are accepted here, because the inspection reports them.
+    let config = ReplayConfig {
+        directory: DirectoryId(identity.directory_index),
+        incarnation: identity.incarnation,
+        accepts_lost_files: true,
+    };
+    let replayed = OfflineDisk::preview_replay(directory, config);
+    let failed = |error| {
+        StartError::directory(directory, "read the redo journals of", io::Error::other(error))
+    };
+    Ok((identity, replayed.map_err(failed)?))
+}
+
 fn manifest_path(files: &LaneFiles<'_>) -> PathBuf {
     files.directory.join(format!("manifests/{}.manifest", files.lane))
 }
 
 fn read_manifest(files: &LaneFiles<'_>) -> Option<Manifest> {
-    let block = fs::read(manifest_path(files)).ok()?;
+    let path = manifest_path(files);
+    let mut block = [0; BLOCK_BYTES];
+    let replayed = files.replayed.get(&path).cloned().unwrap_or_default();
+    replayed.read(&fs::File::open(path).ok()?, &mut block, 0).ok()?;
     Manifest::decode(files.lane, files.identity.incarnation, &block)
 }
 
@@ -239,7 +277,9 @@ fn lanes_in(directory: &Path) -> Result<BTreeSet<LaneId>, StartError> {
     if !folders.iter().any(|folder| folder.exists()) {
         return Err(StartError::DataGone { path: directory.to_owned() });
     }
-    for folder in folders.iter().filter(|folder| folder.exists()) {
+    for folder in
+        folders.iter().filter(|folder| folder.exists() && !folder.ends_with(name::JOURNALS))
+    {
         let entries = fs::read_dir(folder).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         for entry in entries.map_err(|error| StartError::directory(folder, "read", error))? {
             let number = entry.path().file_stem().and_then(|stem| stem.to_str()?.parse().ok());

@@ -14,6 +14,7 @@ use super::read_manifest;
 use crate::StartError;
 use crate::config::ConfigError;
 use crate::disk::directories::{self, Listed};
+use crate::disk::offline::Overlay;
 use crate::disk::recover;
 
 /// Checks the locked directories of one broker. Missing or unreadable metadata passes the check, because later steps
@@ -57,8 +58,14 @@ fn find_metadata(paths: &[PathBuf]) -> Result<Option<(PathBuf, State)>, StartErr
 
     Ok(listed.into_iter().find_map(|Listed { path, identity }| {
         let identity = identity.filter(|own| own.directory_index == newest.metadata_directory.0)?;
-        let state =
-            read_metadata(&LaneFiles { directory: path, lane: LaneId::METADATA, identity })?;
+        // The metadata lane never uses a redo journal.
+        let replayed = &Overlay::new();
+        let state = read_metadata(&LaneFiles {
+            directory: path,
+            lane: LaneId::METADATA,
+            identity,
+            replayed,
+        })?;
         Some((path.to_owned(), state))
     }))
 }

@@ -1,19 +1,16 @@
 //! Runs one lane's log without a broker, using blocking file I/O. The log recovers and appends just as a single-replica
 //! lane does at startup, so `corelogd recover` does not need its own code for writing the log format.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::fs::{self, File};
-use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::collections::VecDeque;
+use std::path::Path;
 
-use corelog_base::io::disk::{DiskDone, DiskError, DiskRequest, FileId, ListedFile, OpId};
+use corelog_base::io::disk::{DiskRequest, OpId};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_log::{
     AppendError, Body, Io, Log, LogConfig, LogEvent, LogFailure, NewEntry, OpIds, PartitionBounds,
-    Read, Retention,
+    Read, ReplayConfig, ReplayError, Retention,
 };
 use corelog_protocol::entry::{Entries, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -21,7 +18,7 @@ use corelog_protocol::secret::Secret;
 use corelog_restore::{HeapMemory, NewBatch};
 
 use crate::broker::random_u128;
-use crate::disk::identity;
+use crate::disk::offline::OfflineDisk;
 
 const READ_BYTES: u32 = 1 << 20;
 /// If the log waits this long with no request outstanding, it is considered stuck. The log's clock advances only during
@@ -44,13 +41,21 @@ pub struct OfflineLog {
     memory: HeapMemory,
     requests: VecDeque<(OpId, DiskRequest)>,
     ops: OpIds,
-    directory: PathBuf,
-    files: BTreeMap<FileId, (File, PathBuf)>,
+    disk: OfflineDisk,
 }
 
 impl OfflineLog {
-    /// Recovers the log. No records are removed while the log is open.
+    /// Replays the directory's redo journals, and recovers the log. No records are removed while the log is open.
     pub fn open(directory: &Path, config: LogConfig, wall: Wall) -> Result<Self, OfflineError> {
+        let mut disk = OfflineDisk::new(directory);
+        let LogConfig { directory, incarnation, accepts_lost_files, .. } = config;
+        disk.replay(ReplayConfig { directory, incarnation, accepts_lost_files }).map_err(
+            |error| match error {
+                ReplayError::Disk(_) => OfflineError::Unwritable,
+                ReplayError::Unreadable { .. } => OfflineError::LostFile,
+            },
+        )?;
+
         let mut own = Self {
             log: Log::new(
                 config,
@@ -61,8 +66,7 @@ impl OfflineLog {
             memory: HeapMemory::default(),
             requests: VecDeque::new(),
             ops: OpIds::default(),
-            directory: directory.to_owned(),
-            files: BTreeMap::new(),
+            disk,
         };
         own.log.pause_cleaning(true);
         own.log.hold_own_appends(true);
@@ -175,10 +179,10 @@ impl OfflineLog {
             }
 
             if let Some((op, request)) = self.requests.pop_front() {
-                let done = self.execute(request).unwrap_or_else(|error| failure_of(&error));
+                let done = self.disk.execute(request, &mut self.memory);
                 self.call(|log, io| log.on_disk(io, op, done));
-            } else if self.log.wants_turn() {
-                self.call(Log::on_turn);
+            } else if self.log.wants_turn(false) {
+                self.call(|log, io| log.on_turn(io, None));
             } else if self.now.monotonic < deadline {
                 self.now.monotonic = self.now.monotonic + Nanos::from_millis(1);
                 self.now.wall.0 += 1;
@@ -188,95 +192,4 @@ impl OfflineLog {
             }
         }
     }
-
-    fn execute(&mut self, request: DiskRequest) -> io::Result<DiskDone> {
-        let Self { directory, files, memory, .. } = self;
-        let mut options = File::options();
-        options.read(true).write(true).mode(identity::FILE_MODE);
-        let open = |id| files.get(&id).map(|(file, _)| file).ok_or(io::ErrorKind::InvalidInput);
-
-        match request {
-            DiskRequest::MakeFolder { path: disk_path } => {
-                let path = directory.join(&*disk_path.relative);
-                identity::make_private_folder(&path)?;
-                for folder in path.ancestors().take_while(|folder| folder.starts_with(&directory)) {
-                    File::open(folder)?.sync_all()?;
-                }
-            }
-            DiskRequest::List { path: disk_path } => {
-                return list(&directory.join(&*disk_path.relative));
-            }
-            DiskRequest::Open { file, path: disk_path } => {
-                let path = directory.join(&*disk_path.relative);
-                let opened = options.open(&path)?;
-                let bytes = opened.metadata()?.len();
-                files.insert(file, (opened, path));
-                return Ok(DiskDone::Opened { bytes });
-            }
-            DiskRequest::Create { file, path: disk_path, bytes } => {
-                let path = directory.join(&*disk_path.relative);
-                let mut created = options.create_new(true).open(&path)?;
-                // The broker may reuse the file, and assumes that the file's space is already allocated.
-                io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut created)?;
-                files.insert(file, (created, path));
-            }
-            DiskRequest::Read { file, position, slot, len } => {
-                open(file)?.read_exact_at(&mut memory.bytes_mut(slot)[..len as usize], position)?;
-            }
-            DiskRequest::Write { file, position, slot, len } => {
-                let written =
-                    open(file)?.write_all_at(&memory.bytes(slot)[..len as usize], position);
-                memory.release(slot);
-                written?;
-            }
-            DiskRequest::Zero { file, position, len } => {
-                open(file)?.write_all_at(&vec![0; len as usize], position)?;
-            }
-            DiskRequest::Flush { file } => open(file)?.sync_data()?,
-            DiskRequest::SyncFolder { path: disk_path } => {
-                File::open(directory.join(&*disk_path.relative))?.sync_all()?
-            }
-            DiskRequest::Rename { file, to } => {
-                let (_, path) = files.get_mut(&file).ok_or(io::ErrorKind::InvalidInput)?;
-                let new = directory.join(&*to.relative);
-                fs::rename(&path, &new)?;
-                *path = new;
-            }
-            DiskRequest::Close { file } => _ = files.remove(&file),
-            DiskRequest::Remove { path: disk_path } => {
-                match fs::remove_file(directory.join(&*disk_path.relative)) {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    removed => removed?,
-                }
-            }
-            DiskRequest::Space { .. } => {
-                return Ok(DiskDone::Space {
-                    free_bytes: corelog_tuning::free_bytes(directory).unwrap_or(0),
-                });
-            }
-        }
-        Ok(DiskDone::Done)
-    }
-}
-
-fn list(folder: &Path) -> io::Result<DiskDone> {
-    let mut files = Vec::new();
-    if folder.try_exists()? {
-        for entry in fs::read_dir(folder)? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into();
-            files.push(ListedFile { name, bytes: entry.metadata()?.len() });
-        }
-    }
-    files.sort_by(|one, other| one.name.cmp(&other.name));
-    Ok(DiskDone::Listed { files })
-}
-
-fn failure_of(error: &io::Error) -> DiskDone {
-    DiskDone::Failed(match error.kind() {
-        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => DiskError::Full,
-        io::ErrorKind::NotFound => DiskError::Missing,
-        io::ErrorKind::AlreadyExists => DiskError::Exists,
-        _ => DiskError::Io,
-    })
 }

@@ -170,17 +170,10 @@ impl Identity {
 
     /// Writes the first vote under a temporary name, and then gives the file its final name.
     async fn create(self, disk: Disk, vote: Vote) -> Outcome {
-        let create_empty = async {
-            disk.make_folder(vote_folder(self.directory)).await?;
-            // An interrupted attempt may have left a file behind.
-            disk.remove(self.path("new")).await?;
-            disk.create(self.path("new"), VOTE_BYTES as u64).await
-        };
-        let file = match create_empty.await {
-            Err(DiskError::Full | DiskError::Resources) => {
-                return Ok((State::AwaitingSpace(vote), VoteEvent::None));
-            }
-            created => created?,
+        // An interrupted attempt may have left a file behind.
+        let folder = vote_folder(self.directory);
+        let Some(file) = disk.replace(folder, self.path("new"), VOTE_BYTES as u64).await? else {
+            return Ok((State::AwaitingSpace(vote), VoteEvent::None));
         };
 
         let record = VoteRecord { number: 0, vote };

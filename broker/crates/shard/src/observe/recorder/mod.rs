@@ -40,7 +40,6 @@ pub(crate) struct Recorder {
     slowest: SlowLog,
     core: CoreUse,
     rolls: Spans,
-    zero_fills: Spans,
     cleanings: Spans,
     /// Periods during which a connection was waiting for memory.
     memory_waits: Spans,
@@ -94,7 +93,6 @@ impl Recorder {
         self.core.on_step(now);
         self.memory_waits.set(now, is_memory_awaited);
         self.rolls.set(now, lanes.active().any(|lane| lane.log().is_roll_waiting()));
-        self.zero_fills.set(now, lanes.active().any(|lane| lane.log().is_zero_filling()));
         self.cleanings.set(now, lanes.active().any(|lane| lane.log().is_cleaning()));
     }
 
@@ -138,7 +136,6 @@ impl Recorder {
         let paced = self.memory_waits.overlap(arrived_at, now).min(Nanos(pending.socket_ns.into()));
         entry.add(Disturbance::MemoryPressure, paced);
         entry.add(Disturbance::SegmentRoll, self.rolls.overlap(arrived_at, now));
-        entry.add(Disturbance::ZeroFilling, self.zero_fills.overlap(arrived_at, now));
         entry.add(Disturbance::Cleaning, self.cleanings.overlap(arrived_at, now));
         self.core.periods_since(arrived_at).for_each(|period| period.add_to(&mut entry));
         self.slowest.insert(entry);

@@ -114,7 +114,10 @@ fn only_copy_with_a_corrupt_entry_is_not_truncated_by_a_reassignment() {
     let (partition, lane) = story.partitions[0];
     let only = story.leader(lane).unwrap();
     story.only(lane);
-    story.run_under_load(10);
+    // The first records get a write group of their own.
+    story.run_under_load(5);
+    story.cluster.pass(Nanos::from_secs(2));
+    story.run_under_load(5);
     story.kill_in_reassignment(lane, only);
     let segment =
         story.cluster.world(only).file_mut(&format!("lanes/{lane}/{:020}.seg", 0)).unwrap();

@@ -37,7 +37,7 @@ fn cut_a_write_short(brokers: &mut Brokers, value_bytes: usize) -> Result<()> {
     // This record is large enough to keep the broker's own log below the limit.
     let before = ".".repeat(50_000) + "the first record";
     producer.store(&before)?;
-    // An idle lane appends an empty write group, and finishes zero-filling. The limit would make both fail.
+    // An idle lane appends an empty write group, which the limit would make fail.
     thread::sleep(Duration::from_secs(3));
     let segments = Segments::read(&data)?;
     let first = segments.find("the first record").context("no segment has the first record")?;

@@ -22,7 +22,7 @@ fn existing_records_are_uploaded_after_the_attachment() {
     assert_eq!(scene.bucket().names("probes/"), []);
     assert_eq!(scene.drill().values(partition), ["the first record"]);
     scene.pass(EVICTION);
-    assert!(!scene.is_on_a_disk("the first record"));
+    assert!(!scene.is_in_a_segment("the first record"));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn cluster_goes_on_with_an_empty_bucket_after_the_operator_has_accepted_the_loss
     assert!(scene.loss().contains("offsets 0 to"));
     scene.accept_loss();
     scene.evict(partition);
-    assert!(!scene.is_on_a_disk("still on the disks"));
+    assert!(!scene.is_in_a_segment("still on the disks"));
 
     scene.checkpoint();
     for scene in &mut [scene.drill(), scene] {

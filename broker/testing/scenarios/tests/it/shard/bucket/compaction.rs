@@ -134,7 +134,7 @@ fn records_of_a_formerly_compacted_topic_move_to_the_history_and_leave_the_disks
     scene.evict(partition);
     scene.pass(CLEANING);
 
-    assert!(!scene.is_on_a_disk("other=kept"));
+    assert!(!scene.is_in_a_segment("other=kept"));
     scene.assert_settled(partition, &["k=old", "other=kept"]);
     scene.checkpoint();
     assert_eq!(scene.drill().values(partition), ["k=old", "other=kept"]);

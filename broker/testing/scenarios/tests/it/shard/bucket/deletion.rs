@@ -85,11 +85,11 @@ fn verification_names_the_records_of_a_damaged_pack_and_the_operator_can_accept_
     assert!(finding.contains("offsets 0 to 0 of topic t partition"), "{finding}");
     scene.produce(partition, "the next record");
     scene.evict(partition);
-    assert!(scene.is_on_a_disk("the next record"));
+    assert!(scene.is_in_a_segment("the next record"));
 
     scene.operate(BucketAction::AcceptLoss);
     scene.pass(EVICTION);
-    assert!(!scene.is_on_a_disk("the next record"));
+    assert!(!scene.is_in_a_segment("the next record"));
     let reading = scene.read_at(scene.leader(partition), partition);
     assert!(reading.corrupt_count > 0);
     assert_eq!(reading.values, ["the next record"]);
@@ -203,7 +203,7 @@ fn lane_goes_on_with_all_records_after_the_loss_of_all_roots_or_catalogs() {
         scene.produce(partition, "the next record");
         scene.evict(partition);
         scene.checkpoint();
-        assert!(!scene.is_on_a_disk("the next record"));
+        assert!(!scene.is_in_a_segment("the next record"));
 
         for scene in &mut [scene.drill(), scene] {
             assert_eq!(scene.values(partition), ["the first record", "the next record"]);

@@ -49,7 +49,7 @@ fn with_damaged_header(damage: fn(&mut [u8])) -> (Scene, PartitionId) {
     scene.produce_batch(own, &batch_with(&hidden.repeat(ENTRY_ALIGNMENT))).unwrap();
     scene.checkpoint();
     scene.evict_all();
-    assert!(!scene.is_on_a_disk(GENUINE));
+    assert!(!scene.is_in_a_segment(GENUINE));
 
     let name = scene.objects_with(GENUINE).remove(0);
     let mut pack = scene.bucket().content(&name).unwrap().to_vec();

@@ -91,7 +91,7 @@ fn records_of_a_lost_object_are_uploaded_again_if_the_disks_have_them() {
         scene.configure("local.retention.ms", "0");
         scene.evict(partition);
         scene.checkpoint();
-        assert!(!scene.is_on_a_disk("on three disks"), "{kind}");
+        assert!(!scene.is_in_a_segment("on three disks"), "{kind}");
         assert!(scene.verify().may_evict(), "{kind}");
 
         for scene in &mut [scene.drill(), scene] {

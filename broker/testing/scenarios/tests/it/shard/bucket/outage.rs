@@ -56,7 +56,7 @@ fn new_job_passes_an_evicted_delayed_one_which_follows_when_the_bucket_is_back()
         let delayed = delayed_batch(b"the delayed job", &[scene.wall().0 + 10_000]);
         scene.produce_batch(partition, &delayed).unwrap();
         scene.evict(neighbor);
-        assert!(!scene.is_on_a_disk("the delayed job"));
+        assert!(!scene.is_in_a_segment("the delayed job"));
         scene.restart_all();
 
         scene.begin_outage(is_silent);

@@ -155,7 +155,7 @@ fn record_with_a_future_timestamp_is_evicted_and_still_found() {
     produce_at(&mut scene, partition, "from the future", &[future]);
     scene.evict(partition);
 
-    assert!(!scene.is_on_a_disk("from the future"));
+    assert!(!scene.is_in_a_segment("from the future"));
     assert_eq!(find(&mut scene, partition, OffsetSearch::HighestTimestamp), 0);
     assert_eq!(scene.values(partition), ["from the future"]);
 }
@@ -205,7 +205,7 @@ fn retention_that_overtakes_an_upload_leaves_an_intact_bucket() {
     scene.evict(partition);
     scene.checkpoint();
     assert!(scene.verify().may_evict());
-    assert!(!scene.is_on_a_disk("the next record"));
+    assert!(!scene.is_in_a_segment("the next record"));
 
     for scene in &mut [scene.drill(), scene] {
         let start = bounds(scene, partition).start;

@@ -48,7 +48,7 @@ fn release_requests(scene: &mut Scene, broker: usize) {
 #[test]
 fn evicted_record_leaves_all_disks_and_every_replica_serves_it_after_a_restart() {
     let (mut scene, partition) = evicted();
-    assert!(!scene.is_on_a_disk("the first record"));
+    assert!(!scene.is_in_a_segment("the first record"));
 
     scene.restart_all();
     assert_eq!(scene.query(OffsetsQuery::bounds(partition)).log_start.0, 0);
@@ -93,7 +93,7 @@ fn absent_bucket_delays_no_acknowledgment_and_no_election_and_nothing_is_evicted
 
     scene.set_bucket_down(false);
     scene.pass(Nanos(2 * EVICTION.0));
-    assert!(!scene.is_on_a_disk("the first record"));
+    assert!(!scene.is_in_a_segment("the first record"));
     scene.assert_settled(partition, &["the first record"]);
 }
 
@@ -150,7 +150,7 @@ fn abort_across_packs_catalogs_and_the_local_start_is_hidden_from_every_offset()
     scene.commit(&mut producer);
     scene.evict(partition);
     scene.checkpoint();
-    assert!(!scene.is_on_a_disk("aborted"));
+    assert!(!scene.is_in_a_segment("aborted"));
 
     let last = (CATALOG_PACKS + 2 + SEGMENT_FILLERS + 2) as u64;
     for scene in &mut [scene.drill(), scene] {

@@ -73,7 +73,7 @@ fn store_that_forgets_its_last_writes_is_repaired_before_their_records_are_evict
     scene.bucket().set_back(&replica);
     scene.configure("local.retention.ms", "0");
     scene.pass(EVICTION);
-    assert!(!scene.is_on_a_disk("forgotten"));
+    assert!(!scene.is_in_a_segment("forgotten"));
     scene.assert_kept(partition, &["the first record", "forgotten"], 0);
 }
 
@@ -446,7 +446,7 @@ fn pack_that_the_store_forgets_during_its_upload_is_stored_again() {
     });
     scene.produce(partition, "the first record");
     scene.evict(partition);
-    assert!(!scene.is_on_a_disk("the first record"));
+    assert!(!scene.is_in_a_segment("the first record"));
     assert_eq!(scene.values(partition), ["the first record"]);
 }
 
@@ -528,7 +528,7 @@ fn offsets_that_compaction_has_removed_in_front_of_a_pack_are_no_loss() {
     let (mut scene, partition) = compacted();
     scene.produce(partition, "k=new");
     scene.pass(Nanos::from_secs(120));
-    assert!(!scene.is_on_a_disk("k=old"));
+    assert!(!scene.is_in_a_segment("k=old"));
     scene.configure("cleanup.policy", "delete");
     scene.evict_all();
     scene.assert_kept(partition, &["other=kept", "k=new"], 0);

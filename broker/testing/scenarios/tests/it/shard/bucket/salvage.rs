@@ -143,7 +143,7 @@ fn consumer_that_has_read_beyond_the_point_gets_every_new_record() {
     let mut again = scene.successor(point);
     again.produce(partition, "newest");
     again.evict(partition);
-    assert!(!again.is_on_a_disk("newest"));
+    assert!(!again.is_in_a_segment("newest"));
     assert_eq!(again.read_from(0, partition, position).values, ["newest"]);
 }
 

@@ -154,10 +154,10 @@ impl Scene {
         self.pass(EVICTION);
     }
 
-    /// Whether any broker has a file that contains this text.
-    pub fn is_on_a_disk(&self, text: &str) -> bool {
-        let mut files = self.cluster.brokers.iter().flat_map(|member| member.world.files.values());
-        files.any(|file| contains(file, text))
+    /// Whether any broker has a segment that contains this text. A spare file or a redo journal may keep it a few minutes longer.
+    pub fn is_in_a_segment(&self, text: &str) -> bool {
+        let mut files = self.cluster.brokers.iter().flat_map(|member| &member.world.files);
+        files.any(|(path, file)| path.relative.ends_with(".seg") && contains(file, text))
     }
 
     /// The objects that contain this text.

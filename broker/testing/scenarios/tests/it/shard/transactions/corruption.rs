@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::entry::{ENTRY_ALIGNMENT, ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
 use corelog_protocol::ids::LaneId;
@@ -60,6 +61,8 @@ fn run(scene: &mut Scene, case: Case, entries: Range<usize>) -> Producer {
 fn restart_with_damage(scene: &mut Scene, entries: Range<usize>, byte: usize) {
     let partition = scene.partitions[1];
     let broker = scene.leader(partition);
+    // Wait until the manifest excludes these entries from a journal replay, which would undo the damage.
+    scene.pass(Nanos::from_secs(6));
     scene.cluster.kill(broker);
     let is_of_transaction = |entry: EntryHeader| {
         let is_batch = entry.kind == EntryKind::Batch && entry.partition == partition;
@@ -81,8 +84,11 @@ fn restart_with_damage(scene: &mut Scene, entries: Range<usize>, byte: usize) {
     scene.restart(broker);
 }
 
+/// Without a journal, each step of a transaction has its own write group, so that one step can be lost by itself.
 fn lone_broker() -> Scene {
-    Scene::with_shards(&[1], TopicSettings::unlimited(3), |config| config.log.lanes_per_shard = 3)
+    Scene::with_shards(&[1], TopicSettings::unlimited(3), |config| {
+        (config.log.lanes_per_shard, config.journal_bytes) = (3, None);
+    })
 }
 
 #[test]

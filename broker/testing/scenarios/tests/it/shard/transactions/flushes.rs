@@ -1,9 +1,9 @@
 //! Counts the sequential fsyncs that a transaction waits for. Here every fsync takes the same time, and nothing else
 //! takes any time.
 //!
-//! The protocol needs three. By default, a small write group also waits for the one in flight in its lane
-//! (`gather_bytes`), as any batch does. That happens when two lanes join at the same time, or when the next transaction
-//! directly follows the previous one's markers.
+//! The protocol needs three. By default, a small write also waits for the one in flight in its shard's redo journal, as
+//! any batch does. That happens when two lanes join at the same time, or when the next transaction directly follows the
+//! previous one's markers.
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::GATHER_BYTES_DEFAULT;
@@ -15,9 +15,12 @@ use super::scene::{MOMENT, Scene};
 
 const FLUSH_MS: u64 = 20;
 
+/// With 0 `gather_bytes`, there is no journal either, so that no write waits for another.
 fn scene_with_slow_disks(gather_bytes: usize) -> Scene {
-    let mut scene =
-        Scene::with(TopicSettings::unlimited(3), move |config| config.gather_bytes = gather_bytes);
+    let mut scene = Scene::with(TopicSettings::unlimited(3), move |config| {
+        config.gather_bytes = gather_bytes;
+        config.journal_bytes = config.journal_bytes.filter(|_| gather_bytes > 0);
+    });
     for broker in 0..3 {
         scene.cluster.world(broker).flush_time = Nanos::from_millis(FLUSH_MS);
     }

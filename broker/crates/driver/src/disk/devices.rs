@@ -1,0 +1,85 @@
+//! The devices that hold a broker's data directories, and the state that all shards share for each of them.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+
+use corelog_base::io::disk::{DirectoryId, DiskPath};
+use corelog_log::format::name;
+use corelog_tuning::{BlockDevice, Cgroup};
+
+use super::directories::Directories;
+use super::iops::IopsBudget;
+use super::pacing::ByteBudget;
+use crate::config::{FlushMethod, LogSettings};
+
+/// The device of each data directory. Each shard gets a clone.
+#[derive(Clone, Debug)]
+pub struct Devices {
+    by_directory: BTreeMap<DirectoryId, Arc<Device>>,
+    flush: FlushMethod,
+}
+
+#[derive(Debug)]
+pub struct Device {
+    pub facts: BlockDevice,
+    /// The IOPS limit from the configuration or the cgroup.
+    pub known_iops: Option<u32>,
+    pub iops: IopsBudget,
+    pub reads: Arc<ByteBudget>,
+    pub bulk_writes: Arc<ByteBudget>,
+}
+
+impl Device {
+    pub fn new(facts: BlockDevice, known_iops: Option<u32>) -> Self {
+        let iops = IopsBudget::default();
+        iops.set_limit(known_iops);
+        Self { facts, known_iops, iops, reads: Arc::default(), bulk_writes: Arc::default() }
+    }
+}
+
+impl Devices {
+    /// Determines the device of each directory. Directories in the same file system share a device.
+    pub fn of(directories: &Directories, settings: &LogSettings) -> Self {
+        let cgroup = Cgroup::of_this_process();
+        let configured_iops = Some(settings.disk_iops).filter(|iops| *iops > 0);
+        let mut by_number = BTreeMap::new();
+        let devices = directories.iter().map(|(directory, path)| {
+            let number = path.metadata().map_or(0, |metadata| metadata.dev());
+            let device = by_number.entry(number).or_insert_with(|| {
+                let facts = BlockDevice::of(number);
+                let iops = configured_iops.or(facts.write_iops_max(&cgroup));
+                Arc::new(Device::new(facts, iops))
+            });
+            (directory, Arc::clone(device))
+        });
+        Self::new(devices.collect(), settings.flush)
+    }
+
+    pub fn new(by_directory: BTreeMap<DirectoryId, Arc<Device>>, flush: FlushMethod) -> Self {
+        Self { by_directory, flush }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (DirectoryId, &Arc<Device>)> {
+        self.by_directory.iter().map(|(directory, device)| (*directory, device))
+    }
+
+    /// Whether to open this file with `O_DSYNC`. If the kernel describes the device wrongly, the choice costs speed but not
+    /// durability, because the kernel makes such a write durable in any case.
+    pub fn uses_dsync(&self, path: &DiskPath) -> bool {
+        match self.flush {
+            FlushMethod::Fdatasync => false,
+            FlushMethod::Dsync => true,
+            FlushMethod::Auto => {
+                let device = self.by_directory.get(&path.directory);
+                is_in_journal_folder(path)
+                    && device.is_some_and(|device| device.facts.has_cheap_dsync())
+            }
+        }
+    }
+}
+
+/// Whether this is the folder of the redo journals, or a file in it.
+pub fn is_in_journal_folder(path: &DiskPath) -> bool {
+    path.relative.split('/').next() == Some(name::JOURNALS)
+}
