@@ -76,7 +76,7 @@ pub struct IdleCommit {
     pub latency: Latency,
 }
 
-/// The broker's `log.flush` setting.
+/// How a write is made durable, as in the broker's `log.flush` setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FlushMethod {
@@ -88,7 +88,7 @@ pub enum FlushMethod {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum FileState {
-    /// The blocks were written before, as in a reused or zero-filled segment.
+    /// The blocks were written before, as in a reused segment or a redo journal.
     Written,
     /// The blocks were allocated by `fallocate`, as in a new segment.
     Reserved,
@@ -218,8 +218,11 @@ impl Disk {
     }
 
     /// Bytes per second that are durably written to new segments, using the largest write groups.
-    pub fn durable_bandwidth(&self, method: FlushMethod, depth: u64) -> Option<u64> {
-        Some(self.commit(method, FileState::Reserved, COMMIT_BYTES_MAX, depth)?.bytes_per_second)
+    pub fn durable_bandwidth(&self, depth: u64) -> Option<u64> {
+        Some(
+            self.commit(FlushMethod::Fdatasync, FileState::Reserved, COMMIT_BYTES_MAX, depth)?
+                .bytes_per_second,
+        )
     }
 }
 

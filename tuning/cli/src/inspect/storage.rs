@@ -14,7 +14,7 @@ const FLASH_FLUSH_NS_MIN: u64 = 100_000;
 /// Adds the storage facts. `measured` holds the probe's results for the first data directory.
 pub fn add(facts: &mut Facts, host: &Host, measured: Option<&Disk>) {
     let limits = joined(host.cgroup.io_limits.clone()).unwrap_or_else(|| "none".into());
-    let durable = measured.and_then(|it| it.durable_bandwidth(FlushMethod::Fdatasync, DEPTH_MAX));
+    let durable = measured.and_then(|it| it.durable_bandwidth(DEPTH_MAX));
     facts
         .add("cgroup.io", Some(limits))
         .why("Beyond the limit, the kernel delays writes for many milliseconds.")

@@ -4,7 +4,7 @@
 
 use super::placement::Demand;
 use super::{Goal, Inputs, Planner};
-use crate::capacity::{Capacity, DEPTH_MAX, FlushMethod, RecordCost};
+use crate::capacity::{Capacity, DEPTH_MAX, RecordCost};
 use crate::host::distinct;
 use crate::text::count;
 
@@ -96,7 +96,7 @@ impl Inputs<'_> {
 
 impl Planner<'_> {
     /// The usage of each resource whose size is known.
-    pub fn usages(&self, flush: FlushMethod) -> Vec<Usage> {
+    pub fn usages(&self) -> Vec<Usage> {
         let Inputs { host, capacity, wishes, workload, .. } = self.inputs;
 
         // The gain from an SMT sibling has not been measured, so it is counted as zero.
@@ -108,7 +108,7 @@ impl Planner<'_> {
 
         let bytes = workload.rate() as f64 * (workload.record_bytes + RECORD_OVERHEAD_BYTES) as f64;
         if let Some(capacity) = capacity
-            && let Some(bandwidth) = log_bandwidth(capacity, flush, workload.record_bytes)
+            && let Some(bandwidth) = log_bandwidth(capacity, workload.record_bytes)
         {
             usages.push(Usage { resource: "the disk", share: bytes / bandwidth });
         }
@@ -124,7 +124,7 @@ impl Planner<'_> {
 /// Returns the log's durable bandwidth in bytes per second. If the probed broker had CPU time to spare with the largest
 /// records, the disk was the bottleneck, so the broker's measured throughput is the answer. Otherwise, this falls back
 /// to the disk's raw durable write rate.
-fn log_bandwidth(capacity: &Capacity, flush: FlushMethod, record_bytes: u64) -> Option<f64> {
+fn log_bandwidth(capacity: &Capacity, record_bytes: u64) -> Option<f64> {
     let runs = || capacity.broker.iter().flat_map(|broker| &broker.records);
     let busy = |run: &RecordCost| {
         run.records_per_second as f64 * run.broker_ns.max(run.client_ns) as f64 / 1e9
@@ -139,7 +139,7 @@ fn log_bandwidth(capacity: &Capacity, flush: FlushMethod, record_bytes: u64) -> 
                     * nearest.bytes.saturating_add(RECORD_OVERHEAD_BYTES) as f64,
             )
         }
-        false => capacity.disk.durable_bandwidth(flush, DEPTH_MAX).map(|rate| rate as f64),
+        false => capacity.disk.durable_bandwidth(DEPTH_MAX).map(|rate| rate as f64),
     }
 }
 

@@ -15,7 +15,6 @@ const GAIN_MIN: f64 = 1.1;
 #[derive(Clone, Copy)]
 pub struct LogSettings {
     pub lanes_per_shard: u64,
-    pub flush: FlushMethod,
 }
 
 impl Planner<'_> {
@@ -24,7 +23,7 @@ impl Planner<'_> {
         let for_disks = (self.inputs.host.volumes.len() as u64).div_ceil(self.shards());
         let (lanes_per_shard, reason) = match self.inputs.wishes.goal {
             Goal::Latency if for_disks <= 1 => {
-                (1, "With one lane, one fsync covers all records of a shard.")
+                (1, "With one lane, a shard needs the least CPU time and memory.")
             }
             Goal::Throughput if for_disks <= 2 => {
                 (2, "With two lanes, a cluster can move half of a shard's load.")
@@ -37,9 +36,10 @@ impl Planner<'_> {
             &format!("{reason} Fixed at the first start."),
         );
         let (flush, reason) = self.flush();
-        document.set("flush", format!("{flush:?}").to_lowercase(), &reason);
+        document.set("flush", flush, &reason);
+        self.write_disk_iops(document);
 
-        let rate = |depth| self.inputs.capacity?.disk.durable_bandwidth(flush, depth);
+        let rate = |depth| self.inputs.capacity?.disk.durable_bandwidth(depth);
         let (depth, reason) = match rate(1).zip(rate(DEPTH_MAX)) {
             None => (DEPTH_MAX, "The default, since the disk was not measured.".into()),
             Some((one, four)) => {
@@ -59,10 +59,27 @@ impl Planner<'_> {
             }
         };
         document.number("commits_in_flight", depth, &reason);
-        LogSettings { lanes_per_shard, flush }
+        LogSettings { lanes_per_shard }
     }
 
-    fn flush(&self) -> (FlushMethod, String) {
+    /// Sets the IOPS limit if the shards would exceed it by writing as often as the disk's latency allows.
+    fn write_disk_iops(&self, document: &mut Document) {
+        let Some(disk) = self.inputs.capacity.map(|capacity| &capacity.disk) else { return };
+        let Some(latency) = disk.small_commit(FlushMethod::Fdatasync) else { return };
+        let shards_per_disk = self.shards().div_ceil(self.inputs.host.volumes.len().max(1) as u64);
+        let wanted = shards_per_disk * 1_000_000_000 / latency.p50_ns.max(1);
+        let allowed = disk.random_writes_per_second;
+        if allowed < wanted {
+            let reason = format!(
+                "The disk completes {} writes per second, and the shards could submit {}.",
+                count(allowed as f64),
+                count(wanted as f64)
+            );
+            document.number("disk_iops", allowed, &reason);
+        }
+    }
+
+    fn flush(&self) -> (&'static str, String) {
         let has = |disk: &Device, file, value| {
             self.inputs.host.tree.text(&disk.file(file)).as_deref() == Some(value)
         };
@@ -71,32 +88,19 @@ impl Planner<'_> {
         };
         let disks = self.inputs.host.disks();
         if disks.is_empty() || !disks.iter().all(is_direct) {
-            let reason = "The disk reports no FUA. O_DSYNC would flush in a kernel thread, which \
-                waits while its core is busy.";
-            return (FlushMethod::Fdatasync, reason.into());
+            return ("auto", "The default. It uses fdatasync on a disk without FUA.".into());
         }
         let latency = |method| self.inputs.capacity?.disk.small_commit(method);
         let Some((dsync, fdatasync)) =
             latency(FlushMethod::Dsync).zip(latency(FlushMethod::Fdatasync))
         else {
-            return (
-                FlushMethod::Fdatasync,
-                "The default. \"dsync\" may be faster on this disk: `probe` measures it.".into(),
-            );
+            return ("auto", "The default. It uses O_DSYNC for small writes on this disk.".into());
         };
-        let rate = |method| {
-            self.inputs
-                .capacity
-                .and_then(|it| it.disk.durable_bandwidth(method, DEPTH_MAX))
-                .unwrap_or(0) as f64
-        };
-        let wins = dsync.p50_ns as f64 * GAIN_MIN <= fdatasync.p50_ns as f64
-            && dsync.p99_ns <= fdatasync.p99_ns
-            && rate(FlushMethod::Dsync) * GAIN_MIN >= rate(FlushMethod::Fdatasync);
+        let is_dsync_slower = dsync.p50_ns as f64 >= fdatasync.p50_ns as f64 * GAIN_MIN;
         let reason = format!(
             "A small durable write takes {dsync} with O_DSYNC, and {fdatasync} with fdatasync."
         );
-        (if wins { FlushMethod::Dsync } else { FlushMethod::Fdatasync }, reason)
+        (if is_dsync_slower { "fdatasync" } else { "auto" }, reason)
     }
 
     /// Returns the registered memory of one shard in bytes.

@@ -33,7 +33,7 @@ impl Planner<'_> {
             workload.record_bytes,
             "--record-bytes: key and value, after compression.",
         );
-        self.check_usage(document, log);
+        self.check_usage(document);
         self.write_days(document, lanes);
         self.write_bucket(document, lanes);
         document.number(
@@ -62,8 +62,8 @@ impl Planner<'_> {
     }
 
     /// Warns about each resource for which the load leaves too little headroom.
-    fn check_usage(&self, document: &mut Document, log: LogSettings) {
-        for Usage { resource, share } in self.usages(log.flush) {
+    fn check_usage(&self, document: &mut Document) {
+        for Usage { resource, share } in self.usages() {
             let sentence = format!("The load needs about {:.0} % of {resource}.", share * 100.0);
             if share > USED_SHARE_MAX {
                 document.warn(&format!(

@@ -99,12 +99,26 @@ fn isolated_cores_come_first_and_do_not_limit_the_throughput() {
 }
 
 #[test]
-fn faster_dsync_is_chosen_only_with_fua() {
+fn fdatasync_is_forced_only_if_dsync_is_slower_on_a_disk_with_fua() {
     let folder = Folder::of("numa-nvme");
-    assert_eq!(plan(&folder, "")["log"]["flush"], "dsync");
-    folder.edit("host.toml", "fua\" = \"1", "fua\" = \"0");
+    assert_eq!(plan(&folder, "")["log"]["flush"], "auto");
+    folder.edit("capacity.toml", "68266666, p50_ns = 60000", "68266666, p50_ns = 160000");
     assert_eq!(plan(&folder, "")["log"]["flush"], "fdatasync");
-    assert_eq!(folder.toml("layout.toml.old")["log"]["flush"], "dsync");
+    folder.edit("host.toml", "fua\" = \"1", "fua\" = \"0");
+    assert_eq!(plan(&folder, "")["log"]["flush"], "auto");
+    assert_eq!(folder.toml("layout.toml.old")["log"]["flush"], "fdatasync");
+}
+
+#[test]
+fn iops_limit_is_set_only_if_the_shards_could_exceed_it() {
+    let folder = Folder::of("numa-nvme");
+    assert!(plan(&folder, "")["log"].get("disk_iops").is_none());
+    folder.edit(
+        "capacity.toml",
+        "random_writes_per_second = 150000",
+        "random_writes_per_second = 3000",
+    );
+    assert_eq!(plan(&folder, "")["log"]["disk_iops"], 3000);
 }
 
 #[test]
