@@ -202,3 +202,20 @@ fn pools_are_refused_with_the_way_out_until_the_cluster_is_upgraded() {
         "{error}"
     );
 }
+
+#[test]
+fn journals_are_created_only_after_the_cluster_upgrade() {
+    let Some(folder) = real_directory() else { return };
+    unpack(&archives().join("0.5.0.zst"), folder.path());
+    let directory = folder.path().join("1");
+    let format = || fs::read(directory.join("corelog.meta")).unwrap()[8];
+
+    let cluster = start(folder.path());
+    let client = connect(&cluster, Some(Login::password(USER, PASSWORD)));
+    check_state(&client);
+    assert_eq!((directory.join("redo").exists(), format()), (false, 6));
+
+    eventually(PATIENCE, || client.admin().operate(&Operation::Upgrade { version: 5 }));
+    eventually(PATIENCE, || fs::metadata(directory.join("redo/0.redo")));
+    assert_eq!(format(), 7, "release 0.5.0 refuses this format");
+}

@@ -58,8 +58,8 @@ pub enum Bug {
     /// A write group's padding keeps the previous contents of the buffer. Checked by `check/disks.rs`: old contents of
     /// memory never reach a disk.
     PaddingNotZeroed,
-    /// An erasure skips reused files, which still contain old bytes beyond their last write group. Checked by
-    /// `check/placement.rs` (I16): after an erasure, no file contains any of the deleted topic's records.
+    /// An erasure skips reused files, which still contain old bytes beyond their last write group. Violates I16.
+    /// Tested by a named scenario, not by seeds.
     ErasureSkipsReusedFiles,
     /// An index entry covers only its first batch, although more batches belong to it. Checked by `world/damage.rs`
     /// (I23): if a segment's index is intact, no read has to scan that segment.
@@ -81,6 +81,9 @@ pub enum Bug {
     /// A replay replaces a write group's header with the shorter one from the journal. Violates I10: damage costs only
     /// the entry that it hits. Tested by a named scenario, not by seeds.
     ReplayShortensWriteGroup,
+    /// An erasure is reported as complete without wiping the journal. Checked by `check/placement.rs` (I16): after an
+    /// erasure, no file contains any of the deleted topic's records.
+    ErasureSkipsJournal,
 
     // Memory, disk space and work.
     /// An overloaded shard does not send its error reply. Checked by `check/answers.rs` (I12): each request gets a
@@ -337,7 +340,7 @@ impl Bug {
     pub const POOLS: &[Bug] = &[Bug::PlacementIgnoresPools];
 
     /// Erasure bugs, caught by `simulate --growth`.
-    pub const GROWTH: &[Bug] = &[Bug::ErasureSkipsReusedFiles];
+    pub const GROWTH: &[Bug] = &[Bug::ErasureSkipsJournal];
 
     /// Self-healing bugs, caught by `simulate --healing`.
     pub const HEALING: &[Bug] =
@@ -387,6 +390,7 @@ impl Bug {
         Bug::EmptyDiskVotes,
         Bug::LeadershipNotConfirmed,
         Bug::FragmentAfterUnstoredWriteGroup,
+        Bug::ErasureSkipsReusedFiles,
         Bug::MissingJournalWriteIgnored,
         Bug::ReplayShortensWriteGroup,
     ];

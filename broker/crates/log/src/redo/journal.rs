@@ -9,6 +9,7 @@
 use corelog_base::io::disk::{DirectoryId, DiskDone, DiskError, DiskRequest, FileId};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::ShardId;
 use corelog_protocol::secret::Secret;
 
@@ -167,7 +168,9 @@ impl RedoJournal {
     /// Whether a wipe has yet to overwrite fragments from this time or before. Returns false for a journal that has
     /// failed, which the next startup removes.
     pub fn has_fragments_through(&self, time: Monotonic) -> bool {
-        !self.has_failed && self.wiper.has_fragments_through(time)
+        !self.has_failed
+            && self.wiper.has_fragments_through(time)
+            && !is_planted(Bug::ErasureSkipsJournal)
     }
 
     /// Called when the data directory has failed. The journal writes nothing more.

@@ -25,7 +25,7 @@ fn twelve_seeds_violate_no_invariant() {
 #[test]
 fn corruption_loses_only_records_without_an_intact_replica() {
     let (mut damaged, mut lost) = (0, 0);
-    for seed in FIRST + 200..FIRST + 208 {
+    for seed in FIRST + 208..FIRST + 220 {
         println!("seed {seed}");
         let outcome = run_plan(Plan::decay(seed, 3, length_default(3)), Bug::None, false);
         assert_eq!(outcome.violation, None, "seed {seed}");
@@ -69,9 +69,9 @@ fn reassignments_and_moves_between_disks_violate_no_invariant() {
 }
 
 #[test]
-fn erasure_that_skips_reused_files_is_caught() {
-    // Few runs erase a topic whose bytes exist only in a reused file. Seed 554 is one of them.
-    assert!(seeds_until_caught(Bug::ErasureSkipsReusedFiles, 1, 554, 150).is_some());
+fn erasure_that_skips_the_journal_is_caught() {
+    let (_, violation) = seeds_until_caught(Bug::ErasureSkipsJournal, 1, FIRST, 150).unwrap();
+    assert!(violation.to_string().contains(".redo"), "{violation}");
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn client_of_a_lone_broker_follows_its_partitions_into_the_cluster() {
 #[test]
 fn records_that_imitate_the_log_are_never_taken_for_it() {
     let mut counts = Counts::default();
-    for seed in FIRST + 900..FIRST + 912 {
+    for seed in FIRST + 924..FIRST + 936 {
         let brokers = if seed.is_multiple_of(4) { 3 } else { 1 };
         let plan = Plan::draw(seed, brokers, length_default(brokers)).with_forger();
         let outcome = run_plan(plan, Bug::None, false);

@@ -4,6 +4,8 @@
 use corelog_base::io::disk::OpId;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_controller::raft::{PeerBody, PeerMessage, VoteKind};
+use corelog_log::format::journal::Table;
+use corelog_log::format::name;
 use corelog_log::format::write_group_header::{WRITE_GROUP_HEADER_BYTES, WriteGroupHeader};
 use corelog_protocol::entry::EntryHeader;
 use corelog_replica::{LaneMessage, LaneReport};
@@ -65,9 +67,20 @@ impl World {
     /// forger could achieve this by producing up to that LSN and waiting for a restart.
     pub(super) fn aim_at_forgery(&mut self, broker: usize, shard: u16, op: OpId) {
         let disk = &self.machines[broker].disk;
-        let is_hit = disk
-            .covered_by(shard, op)
-            .any(|(inode, _, write)| is_continued_by_forgery(write, disk.files().live(inode)));
+        let files = disk.files();
+        let is_hit = disk.covered_by(shard, op).any(|(inode, _, write)| {
+            if let Some(header) = WriteGroupHeader::decode(write) {
+                return is_continued_by_forgery(&header, files.live(inode));
+            }
+            let rows = Table::decode_first(write).into_iter().flat_map(|table| table.rows);
+            rows.zip(files.name_of(inode).into_iter().cycle()).any(|(row, journal)| {
+                let segment =
+                    files.lookup(&name::segment(journal.directory, row.lane, row.sequence));
+                segment.is_some_and(|segment| {
+                    is_continued_by_forgery(&row.header, files.live(segment))
+                })
+            })
+        });
 
         // If the plan has no power cuts, its checkers may rely on there being none.
         let is_cut = |(_, fault): &(u64, FaultKind)| matches!(fault, FaultKind::PowerCut { .. });
@@ -78,10 +91,10 @@ impl World {
     }
 }
 
-/// Whether a later block of `file` looks like a write group that starts with the entry following `commit`.
-fn is_continued_by_forgery(commit: &[u8], file: &[u8]) -> bool {
-    let Some(header) = WriteGroupHeader::decode(commit) else { return false };
-    let later = file.get(header.position as usize + commit.len()..).unwrap_or_default();
+/// Whether a later block of `file` looks like a write group that starts with the entry following this group.
+fn is_continued_by_forgery(header: &WriteGroupHeader, file: &[u8]) -> bool {
+    let end = (header.position as usize + header.length as usize).next_multiple_of(BLOCK_BYTES);
+    let later = file.get(end..).unwrap_or_default();
     later
         .chunks_exact(BLOCK_BYTES)
         .filter_map(|block| EntryHeader::decode(&block[WRITE_GROUP_HEADER_BYTES..]).ok())

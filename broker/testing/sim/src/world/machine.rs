@@ -261,7 +261,9 @@ impl World {
         // The smallest journal wraps around every few writes. The largest has room for the forger's records.
         config.journal_bytes = match self.plan.seed % 11 {
             0 => None,
-            1..=4 if !self.plan.has_forger => Some(64 << 10),
+            // Without a journal, the forger's batch often begins a write group, so it can align its bytes with the blocks.
+            1..=4 if self.plan.has_forger => None,
+            1..=4 => Some(64 << 10),
             5..=7 => Some(256 << 10),
             _ => Some(512 << 10),
         };
