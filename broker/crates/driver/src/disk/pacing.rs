@@ -31,6 +31,9 @@ const REQUESTS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
 /// The number of bytes that may be in flight while a budget is enforced. This is about half a millisecond of work for
 /// an SSD. The last request may push the total over this limit.
 const BUDGET_BYTES: u64 = 512 << 10;
+/// While the budget is enforced, a bulk write is made in parts of this size, one after the other. A device that serves its
+/// queue in order then delays a journal write by one part instead of a whole write group.
+const YIELDING_WRITE_BYTES_MAX: usize = 256 << 10;
 /// Each read counts as at least this many bytes, because a shorter read occupies the device for about as long.
 const READ_BYTES_MIN: u32 = 32 << 10;
 /// How many journal writes within [`ENFORCE_FOR`] indicate a low-volume producer. A single one is not enough,
@@ -57,6 +60,8 @@ pub struct PacedFile {
     pub is_dsync: bool,
     /// Whether the latest write was a bulk write. The fsync that follows is then part of the bulk load too.
     is_bulk: Cell<bool>,
+    /// Whether that bulk write was admitted while its budget was enforced.
+    must_yield: Cell<bool>,
 }
 
 impl PacedFile {
@@ -66,7 +71,13 @@ impl PacedFile {
             is_journal: is_in_journal_folder(path),
             is_dsync,
             is_bulk: Cell::new(false),
+            must_yield: Cell::new(false),
         }
+    }
+
+    /// The most that one system call should write to this file now, if it is less than usual.
+    pub fn write_bytes_max(&self) -> Option<usize> {
+        self.must_yield.get().then_some(YIELDING_WRITE_BYTES_MAX)
     }
 }
 
@@ -154,6 +165,7 @@ impl Pacing {
             }
             DiskRequest::Write { file, len, .. } => {
                 paced.is_bulk.set(len as usize > RING_WRITE_BYTES_MAX && !paced.is_journal);
+                paced.must_yield.set(paced.is_bulk.get() && queues.bulk_writes.is_enforced(now));
                 if paced.is_bulk.get() {
                     queues.device.iops.on_large_write(now, len);
                     queues.bulk_writes.hold(file, Charge { op, bytes: len.into() }, request);
@@ -254,11 +266,14 @@ impl Queue {
         }
     }
 
+    fn is_enforced(&self, now: Monotonic) -> bool {
+        now.0 < self.budget.in_force_until.load(Relaxed)
+    }
+
     /// Whether the budget allows another request. Two shards may both see the same free capacity, but that only lets
     /// one extra request start.
     fn has_room(&self, now: Monotonic) -> bool {
-        now.0 >= self.budget.in_force_until.load(Relaxed)
-            || self.budget.bytes_in_flight.load(Relaxed) < BUDGET_BYTES
+        !self.is_enforced(now) || self.budget.bytes_in_flight.load(Relaxed) < BUDGET_BYTES
     }
 
     fn start_next(&mut self) -> Option<(OpId, DiskRequest)> {
@@ -354,6 +369,22 @@ mod tests {
         assert_eq!(started_beside(journal_on(0), 1), REQUESTS_MAX);
         assert_eq!(started_beside(journal_on(1), 5), REQUESTS_MAX);
         assert_eq!(started_beside(file_on(0), 5), REQUESTS_MAX);
+    }
+
+    #[test]
+    fn bulk_write_is_split_only_while_a_journal_is_busy() {
+        let [mut quiet, mut bulk] = shards();
+        let mut part_bytes_at = |now| {
+            let segment = file_on(0);
+            bulk.admit(now, &segment, OpId(0), write(0, 1 << 20));
+            segment.write_bytes_max()
+        };
+        assert_eq!(part_bytes_at(NOW), None);
+
+        let journal = PacedFile::new(&name::journals(DirectoryId(0)), false);
+        (0..5).for_each(|op| _ = quiet.admit(NOW, &journal, OpId(op), write(0, 4096)));
+        assert_eq!(part_bytes_at(NOW), Some(YIELDING_WRITE_BYTES_MAX));
+        assert_eq!(part_bytes_at(NOW + ENFORCE_FOR), None);
     }
 
     #[test]

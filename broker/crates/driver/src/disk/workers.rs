@@ -179,15 +179,16 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
     let file = file_of(core, file)?;
     file.was_written.set(true);
 
-    let first_len = len.min(IO_BYTES_MAX);
+    let part_bytes_max = file.paced.write_bytes_max().unwrap_or(IO_BYTES_MAX);
+    let first_len = len.min(part_bytes_max);
     let loan = Loan::new(core, slot);
     let buffer = core.with(|inner| inner.memory.prefix(slot, first_len));
     let written = file.direct.write_at(buffer, position).await.map_err(disk_error)?;
     check_full_length(written, first_len)?;
 
-    for done in (first_len..len).step_by(IO_BYTES_MAX) {
-        // Only write groups larger than 1 MiB get here. Each part after the first is copied into its own buffer.
-        let part = (len - done).min(IO_BYTES_MAX);
+    for done in (first_len..len).step_by(part_bytes_max) {
+        // Each part after the first is copied into its own buffer, because a write can borrow only the start of a slot.
+        let part = (len - done).min(part_bytes_max);
         let mut buffer = Buffer::new(part);
         core.with(|inner| {
             buffer.copy_from_slice(&inner.memory.bytes(slot)[done..done + part]);
