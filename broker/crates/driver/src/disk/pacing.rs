@@ -51,7 +51,7 @@ pub struct ByteBudget {
     in_force_until: AtomicU64,
 }
 
-/// What the pacing needs to know about an open file.
+/// The properties of an open file that determine how its requests are paced.
 #[derive(Clone, Debug)]
 pub struct PacedFile {
     pub directory: DirectoryId,

@@ -28,7 +28,7 @@ const RANGES_MAX: usize = (JOURNAL_AT - RANGES_START) / RANGE_BYTES;
 /// Release 0.5.0 had no journals, and used the mark's bytes for one more range.
 const RANGES_MAX_0_5: usize = RANGES_MAX + 1;
 
-/// What a replay has to know about a log's use of a redo journal.
+/// Records which redo journal a log has used, and which part of that journal a replay must apply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct JournalMark {
     /// The id of the journal that the log has used most recently.

@@ -43,7 +43,7 @@ pub struct Patched {
     pub is_outdated: bool,
 }
 
-/// What to do with a write group that may hide entries.
+/// How to treat a damaged write group that may have had more entries than the journal has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnDamage {
     /// Leave it unchanged, so that a second replay detects the damage too, or can read the write group again.

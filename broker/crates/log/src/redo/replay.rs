@@ -86,7 +86,7 @@ pub async fn replay(disk: &Disk, config: ReplayConfig) -> Result<ReplayReport, R
         }
     }
 
-    // Without a readable table, a journal may be the one that any remaining lane needs.
+    // A journal with no readable table has no known id, so any lane that is not restored yet may depend on it.
     let mut waiting = replay.manifests.iter().filter(|(lane, _)| !replay.restored.contains(lane));
     if let Some(path) = unidentified.filter(|_| !config.accepts_lost_files)
         && let Some((&lane, _)) =
@@ -113,7 +113,7 @@ struct Replay {
     write_groups_restored: u64,
 }
 
-/// What is wrong with the segments that a lane's fragments belong to.
+/// The damage that a replay has found in one lane's segments.
 #[derive(Default)]
 struct LaneDamage {
     may_hide_entries: bool,

@@ -45,7 +45,7 @@ pub struct ActiveSegment {
     pub nonce: u64,
     /// File position of the next write group.
     pub position: u64,
-    /// File position just after the last durable write group.
+    /// File position just after the last stored write group.
     pub stored_position: u64,
     pub write_groups: u64,
     pub first_lsn: Lsn,

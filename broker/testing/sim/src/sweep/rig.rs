@@ -352,7 +352,7 @@ impl<D: Device> Rig<D> {
             || journal.due_at() <= self.now.monotonic
     }
 
-    /// Lets the logs write what is due.
+    /// Runs one turn, in which the logs and the journal submit their pending writes.
     pub fn turn(&mut self) {
         self.call_all(|log, shared, io| {
             let Some(Journaling { journal, neighbour }) = shared else {

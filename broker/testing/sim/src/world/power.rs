@@ -107,7 +107,7 @@ impl World {
         });
         let decays = self.plan.theme == Theme::Decay;
         let has_bad = decays && self.corrupt_under_head(broker, &mut image, &lost_sectors);
-        // What a journal has kept counts once it is replayed.
+        // Skip the journals. Their entries count as durable once a replay has copied them into the segments.
         let files = image.files.iter().filter(|(path, _)| !is_journal(path));
         let checked =
             self.checks.on_durable_files(broker, files.map(|(_, bytes)| bytes.as_slice()));

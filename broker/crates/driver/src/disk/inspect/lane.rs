@@ -146,7 +146,7 @@ pub struct LaneFiles<'a> {
     pub directory: &'a Path,
     pub lane: LaneId,
     pub identity: Identity,
-    /// What a replay of the directory's redo journals would change.
+    /// The blocks that a replay of the directory's redo journals would write.
     pub replayed: &'a Overlay,
 }
 

@@ -15,7 +15,7 @@ use super::scene::{MOMENT, Scene};
 
 const FLUSH_MS: u64 = 20;
 
-/// With 0 `gather_bytes`, there is no journal either, so that no write waits for another.
+/// If `gather_bytes` is 0, the journal is disabled too, because it also makes a write wait for the one in flight.
 fn scene_with_slow_disks(gather_bytes: usize) -> Scene {
     let mut scene = Scene::with(TopicSettings::unlimited(3), move |config| {
         config.gather_bytes = gather_bytes;
