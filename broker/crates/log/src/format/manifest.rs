@@ -43,6 +43,13 @@ pub struct JournalMark {
     pub is_single_replica: bool,
 }
 
+impl JournalMark {
+    /// Whether the log needs a replay of the journal with this id.
+    pub fn needs(&self, journal_id: u64) -> bool {
+        self.is_needed && self.journal_id == journal_id
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Manifest {
     /// Every entry below this LSN was durable when the manifest was written. Some of those entries may have been

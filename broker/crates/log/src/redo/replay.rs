@@ -187,33 +187,16 @@ impl Replay {
         let is_readable = journal.is_readable(last);
         let is_complete = journal.is_complete(last) || is_planted(Bug::MissingJournalWriteIgnored);
 
-        // A lane whose manifest does not mention this journal gets its fragments too, because that manifest may be lost or
-        // stale. They do no harm, because a fragment applies only to the segment with its nonce.
-        let mut lanes: BTreeMap<LaneId, Vec<Fragment<'_>>> = BTreeMap::new();
-        for (lane, manifest) in &self.manifests {
-            if manifest.journal.journal_id == last.journal_id && manifest.journal.is_needed {
-                lanes.entry(*lane).or_default();
-            }
-        }
-        for fragment in journal.fragments(last) {
-            let mark = self.manifests.get(&fragment.row.lane).map(|manifest| manifest.journal);
-            if mark.is_none_or(|mark| {
-                mark.journal_id != last.journal_id || mark.replay_from <= fragment.position
-            }) {
-                lanes.entry(fragment.row.lane).or_default().push(fragment);
-            }
-        }
-
-        for (lane, fragments) in lanes {
+        for (lane, fragments) in self.fragments_by_lane(journal, last) {
             let LaneDamage { may_hide_entries, unreadable, outdated } =
                 self.patch_lane(disk, lane, &fragments, OnDamage::Skip).await?;
             let unreadable = unreadable.or((!is_readable).then(|| path.clone()));
 
-            let Some(manifest) = self.manifests.get_mut(&lane) else { continue };
-            let mark = manifest.journal;
-            if !mark.is_needed || mark.journal_id != last.journal_id {
+            let manifest = self.manifests.get_mut(&lane);
+            let Some(manifest) = manifest.filter(|it| it.journal.needs(last.journal_id)) else {
                 continue;
-            }
+            };
+            let mark = manifest.journal;
 
             // The right file may come back, so keep the journal unless other replicas have the entries.
             let is_journal_intact = is_complete && mark.replay_from <= last.end();
@@ -235,6 +218,29 @@ impl Replay {
             }
         }
         Ok(())
+    }
+
+    /// The fragments to apply to each lane. A lane that needs the journal is listed even if it has no fragments.
+    fn fragments_by_lane<'a>(
+        &self,
+        journal: &'a JournalContents,
+        last: TableHeader,
+    ) -> BTreeMap<LaneId, Vec<Fragment<'a>>> {
+        let needing = self.manifests.iter().filter(|(_, it)| it.journal.needs(last.journal_id));
+        let mut lanes: BTreeMap<_, _> = needing.map(|(lane, _)| (*lane, Vec::new())).collect();
+
+        // A lane whose manifest does not mention this journal gets its fragments too, because that manifest may be lost or
+        // stale. They do no harm, because a fragment applies only to the segment with its nonce.
+        for fragment in journal.fragments(last) {
+            let is_excluded = self.manifests.get(&fragment.row.lane).is_some_and(|it| {
+                it.journal.journal_id == last.journal_id
+                    && fragment.position < it.journal.replay_from
+            });
+            if !is_excluded {
+                lanes.entry(fragment.row.lane).or_default().push(fragment);
+            }
+        }
+        lanes
     }
 
     async fn patch_lane(

@@ -69,12 +69,12 @@ impl Log {
     /// If a rejected append is waiting for the next segment or for earlier write groups, returns the oldest disk request
     /// that is delaying it. A write-back can hang although the redo journal has made all entries durable.
     pub fn awaited_request(&self) -> Option<OpId> {
-        self.common.oldest_write_request().filter(|_| self.refused.needs_segment())
+        self.common.oldest_write_request().filter(|_| self.refused.is_waiting())
     }
 
     /// Whether appends are waiting for the next segment.
     pub fn is_roll_waiting(&self) -> bool {
-        self.segments.needs_roll() && self.refused.needs_segment()
+        self.segments.needs_roll() && self.refused.is_waiting()
     }
 
     /// Whether the cleaner or the compactor has a disk request in flight.

@@ -55,8 +55,8 @@ impl RefusedAppends {
         self.shortage == Shortage::Records
     }
 
-    /// Whether an append is waiting for the next segment.
-    pub fn needs_segment(&self) -> bool {
+    /// Whether an append is waiting for the writer or for disk space.
+    pub fn is_waiting(&self) -> bool {
         self.is_disk_full() || self.waiting_for != WaitingFor::Nothing
     }
 
