@@ -116,8 +116,8 @@ fn verify_names_the_topic_of_a_missing_pack_until_it_is_back_or_given_up() {
     let Some(broker) = Single::start() else { return };
     broker.json("topic create orders --config local.retention.ms=1");
     broker.json(&format!("{} --yes", broker.attach_command()));
-    let value = vec![7; 100_000];
-    for _ in 0..60 {
+    for number in 1..=60 {
+        let value = vec![number; 100_000];
         broker.client.producer().send(&Record::to("orders").value(&value)).unwrap().wait().unwrap();
     }
 
@@ -128,11 +128,10 @@ fn verify_names_the_topic_of_a_missing_pack_until_it_is_back_or_given_up() {
     assert!(status["activity"]["puts"].as_u64() > Some(0), "{status}");
     assert_eq!(broker.json("bucket verify --wait 60s")["problems"], json!([]));
 
-    let pack = packs(&broker.bucket_path())
-        .into_iter()
-        .filter(|pack| pack.metadata().unwrap().len() > 1_000_000)
-        .min()
-        .unwrap();
+    // The first record is evicted for certain. A missing pack whose records are still on the disk is simply uploaded again.
+    let has_first_record =
+        |pack: &PathBuf| fs::read(pack).unwrap().windows(1_000).any(|bytes| bytes == [1; 1_000]);
+    let pack = packs(&broker.bucket_path()).into_iter().find(has_first_record).unwrap();
     let content = fs::read(&pack).unwrap();
     fs::remove_file(&pack).unwrap();
     broker.refused("bucket verify --wait 60s", 1, "topic orders");
