@@ -82,6 +82,13 @@ impl Plan {
         for producer in &mut plan.producers {
             *producer = ProducerPlan { value_bytes_max: 1_000 << random.below(3), ..*producer };
         }
+        // A leader whose clock disagrees with the others' expires nothing, and it stays the leader if the operator has drained
+        // them. So every clock is set right in the end.
+        for (_, fault) in plan.faults.clone() {
+            if let FaultKind::WallJump { broker, millis } = fault {
+                plan.faults.push((plan.end, FaultKind::WallJump { broker, millis: -millis }));
+            }
+        }
         for _ in 0..random.below(3) {
             let (broker, at) =
                 (random.below(brokers as u64) as usize, QUIET_START / 4 + random.below(length));
