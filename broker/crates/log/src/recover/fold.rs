@@ -359,6 +359,9 @@ impl LogReplay {
             && partition.seen_lsn < self.lost.end
         {
             self.corrupt_ranges += 1;
+            if let Some(segment) = &mut self.segment.index {
+                segment.index_lost_batches(partition, header.append_time);
+            }
         }
 
         let bytes = header.entry_bytes() as u64;

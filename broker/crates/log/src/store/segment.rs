@@ -223,6 +223,15 @@ impl ActiveSegment {
         index_entry.timestamp_max = index_entry.timestamp_max.max(entry.timestamp_max);
     }
 
+    /// Records that the partition's latest batch was followed by batches that are lost, and were appended at `time_max` or
+    /// earlier. Otherwise retention would skip them too early, and readers would take the loss for an expiry.
+    pub fn index_lost_batches(&mut self, partition: &Partition, time_max: i64) {
+        let part = self.active_part(partition);
+        if let Some(index_entry) = part.and_then(|part| self.index_entries.latest_mut(&part)) {
+            index_entry.time = index_entry.time.max(time_max);
+        }
+    }
+
     pub fn index_entries(&self) -> &ActiveIndex {
         &self.index_entries
     }

@@ -6,9 +6,9 @@ use corelog_protocol::ids::{Epoch, Lsn, Offset};
 
 use super::replica::report;
 use super::rig::{Disk, P, Q, Rig, body, config};
-use crate::LogConfig;
 use crate::format::segment_header::SegmentHeader;
 use crate::format::write_group_header::WriteGroupHeader;
+use crate::{LogConfig, Read, Retention};
 
 #[test]
 fn unreadable_sector_in_an_old_segment_costs_only_nearby_entries() {
@@ -143,5 +143,33 @@ fn misdirected_write_group_does_not_hide_the_next_write_group_from_recovery() {
     }
     let mut rig = Rig::started(config(), disk);
     assert!(rig.commit(P, &body(3, 100)) >= Offset(3), "an acknowledged offset is used again");
+    rig.stop();
+}
+
+#[test]
+fn destroyed_records_do_not_expire_together_with_the_older_records_before_them() {
+    let mut rig = Rig::fresh();
+    rig.commit(P, &body(0, 3_000));
+    rig.pass_times(20, 1_000);
+    rig.commit_each(P, 1..3, 3_000);
+    rig.pass(60);
+    let mut disk = rig.disk.after_power_cut(|_, _| false);
+    let (name, at) = disk.locate(&body(1, 3_000));
+    let file = disk.files.get_mut(&name).unwrap();
+    for bytes in [&mut file.live, &mut file.durable] {
+        bytes[at / 4096 * 4096..][..4096].fill(0);
+    }
+
+    let wall = rig.now.wall;
+    let mut rig = Rig::new(config(), disk);
+    rig.now.wall = wall;
+    rig.log.open_partition(P, Retention { age_ms: Some(30_000), bytes: None });
+    rig.run();
+    rig.pass_times(20, 1_000);
+    assert!(rig.log.partition(P).unwrap().log_start <= Offset(1));
+    assert_eq!(rig.read(P, 1, 100), Err(Read::Corrupt { from: Offset(1), to: Offset(2) }));
+
+    rig.pass_times(20, 1_000);
+    assert_eq!(rig.log.partition(P).unwrap().log_start, Offset(3));
     rig.stop();
 }
