@@ -332,7 +332,7 @@ impl RedoJournal {
         let now = io.now.monotonic;
         self.state = State::Open(file, None);
         match (done, flight.written_at) {
-            _ if self.has_failed => Completion::Nothing,
+            _ if self.has_failed => Completion::Failed,
             // A copy-on-write file system may run out of space although the file was allocated. As long as no log uses
             // the journal, it can simply be given up.
             (DiskDone::Failed(DiskError::Full), _) if !self.is_ready() => {

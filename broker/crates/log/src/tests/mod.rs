@@ -10,6 +10,7 @@ mod crash;
 mod damage;
 mod durability;
 mod forgery;
+mod journal;
 mod lane_reads;
 mod old_footers;
 mod producers;

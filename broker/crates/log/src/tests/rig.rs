@@ -104,6 +104,14 @@ impl Disk {
         self.open.clear();
     }
 
+    /// The file that this request writes or fsyncs.
+    pub fn file_changed_by(&self, request: &DiskRequest) -> Option<&str> {
+        match request {
+            DiskRequest::Write { file, .. } | DiskRequest::Flush { file } => Some(&self.open[file]),
+            _ => None,
+        }
+    }
+
     pub fn segments(&self) -> Vec<&str> {
         self.files.keys().filter(|name| name.ends_with(".seg")).map(String::as_str).collect()
     }

@@ -83,23 +83,13 @@ impl RedoJournal {
         done: DiskDone,
         logs: &mut (impl Logs + ?Sized),
     ) -> bool {
-        match self.on_done(io, done) {
-            Completion::Nothing => {}
-            Completion::Failed => return false,
-            Completion::Durable(times) => {
-                for owner in self.owners() {
-                    let log = logs.get_mut(*owner);
-                    // After a failure nothing is acknowledged.
-                    if log.common.failure.is_none() {
-                        let Log { common, tail, partitions, .. } = log;
-                        log.writer.on_fragment_durable(common, tail, partitions, times);
-                        log.on_durable_end_moved(io.now.monotonic);
-                        log.advance_detaching(io);
-                    }
-                }
+        let completion = self.on_done(io, done);
+        if !matches!(completion, Completion::Nothing) {
+            for owner in self.owners() {
+                logs.get_mut(*owner).on_journal_write_done(io, completion);
             }
         }
-        true
+        !matches!(completion, Completion::Failed)
     }
 
     /// Closes the journal after all logs have stopped. Its file is removed, unless a log has failed while it was using the
@@ -143,6 +133,24 @@ impl Log {
             self.common.counters.fragments += 1;
         } else if let Some(group) = self.writer.open_mut() {
             group.bypasses_journal = true;
+        }
+    }
+
+    fn on_journal_write_done(&mut self, io: &mut Io<'_>, completion: Completion) {
+        // After a failure nothing is acknowledged.
+        match completion {
+            Completion::Durable(times) if self.common.failure.is_none() => {
+                let Self { common, tail, partitions, .. } = self;
+                self.writer.on_fragment_durable(common, tail, partitions, times);
+                self.on_durable_end_moved(io.now.monotonic);
+            }
+            Completion::Failed if self.writer.needs_journal() => self.fail(),
+            _ => {}
+        }
+
+        // A log that is detaching or stopping has been waiting for this write.
+        if !self.manifest.attachment().is_attached() || self.common.failure.is_some() {
+            self.advance(io);
         }
     }
 

@@ -1,7 +1,7 @@
 //! Log shutdown.
 //!
 //! ```text
-//! fsync the last entries ─ [tiny last segment] ─ manifest ─ [rest of a disk copy] ─ close the files
+//! fsync the last entries ─ leave the journal ─ [tiny last segment] ─ manifest ─ [rest of a disk copy] ─ close the files
 //! ```
 //! A log that has failed, or was never recovered, writes nothing and only closes its files.
 
@@ -40,6 +40,11 @@ impl Log {
             // `write_rest` writes the last entries, and returns false until they are durable. The next disk completion
             // brings us back here.
             if can_write && self.segments.active().is_some() && !self.appender().write_rest(io) {
+                return;
+            }
+            // The segment may have been faster than the journal. The last manifest must not say that the journal is needed,
+            // because a log that is reopened without a replay would take that journal for lost.
+            if can_write && self.writer.needs_journal() {
                 return;
             }
             if can_write {
