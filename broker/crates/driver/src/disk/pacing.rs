@@ -31,9 +31,11 @@ const REQUESTS_MAX: usize = DISK_CALLS_MAX * 3 / 4;
 /// The number of bytes that may be in flight while a budget is enforced. This is about half a millisecond of work for
 /// an SSD. The last request may push the total over this limit.
 const BUDGET_BYTES: u64 = 512 << 10;
-/// While the budget is enforced, a bulk write is made in parts of this size, one after the other. A device that serves its
-/// queue in order then delays a journal write by one part instead of a whole write group.
-const YIELDING_WRITE_BYTES_MAX: usize = 256 << 10;
+/// While the budget is enforced, a bulk write is made in consecutive parts that each take about this long. A device that
+/// serves its queue in order then delays a journal write by one part instead of a whole write group.
+const PART_DURATION: Nanos = Nanos::from_micros(750);
+/// Smaller parts would cost a slow disk too much throughput.
+const PART_BYTES_MIN: u64 = 256 << 10;
 /// Each read counts as at least this many bytes, because a shorter read occupies the device for about as long.
 const READ_BYTES_MIN: u32 = 32 << 10;
 /// How many journal writes within [`ENFORCE_FOR`] indicate a low-volume producer. A single one is not enough,
@@ -60,8 +62,8 @@ pub struct PacedFile {
     pub is_dsync: bool,
     /// Whether the latest write was a bulk write. The fsync that follows is then part of the bulk load too.
     is_bulk: Cell<bool>,
-    /// Whether that bulk write was admitted while its budget was enforced.
-    must_yield: Cell<bool>,
+    /// The size of that bulk write's parts, if it was admitted while its budget was enforced.
+    part_bytes: Cell<Option<usize>>,
 }
 
 impl PacedFile {
@@ -71,13 +73,13 @@ impl PacedFile {
             is_journal: is_in_journal_folder(path),
             is_dsync,
             is_bulk: Cell::new(false),
-            must_yield: Cell::new(false),
+            part_bytes: Cell::new(None),
         }
     }
 
-    /// The most that one system call should write to this file now, if it is less than usual.
+    /// The most that one system call should write to this file now, if the write has to yield to a journal.
     pub fn write_bytes_max(&self) -> Option<usize> {
-        self.must_yield.get().then_some(YIELDING_WRITE_BYTES_MAX)
+        self.part_bytes.get()
     }
 }
 
@@ -90,6 +92,8 @@ struct DirectoryQueues {
     device: Arc<Device>,
     reads: Queue,
     bulk_writes: Queue,
+    /// How much the device writes in [`PART_DURATION`], judging by the latest bulk write.
+    part_bytes: usize,
     journal_writes: u32,
     journal_writes_since: Monotonic,
     /// The journal's request in flight, and when it was submitted.
@@ -115,6 +119,11 @@ impl DirectoryQueues {
         }
     }
 
+    fn on_bulk_write_done(&mut self, bytes: u64, duration: Nanos) {
+        let part_bytes = (bytes * PART_DURATION.0 / duration.0.max(1)).max(PART_BYTES_MIN);
+        self.part_bytes = (part_bytes - part_bytes % PART_BYTES_MIN) as usize;
+    }
+
     fn on_flush(&mut self, now: Monotonic, paced: &PacedFile, op: OpId) {
         self.reads.enforce(now);
         let reaches_device = !paced.is_dsync && self.device.facts.has_write_cache;
@@ -134,6 +143,7 @@ impl Pacing {
                 device: Arc::clone(device),
                 reads: Queue::new(Arc::clone(&device.reads)),
                 bulk_writes: Queue::new(Arc::clone(&device.bulk_writes)),
+                part_bytes: PART_BYTES_MIN as usize,
                 journal_writes: 0,
                 journal_writes_since: Monotonic(0),
                 journal_request: None,
@@ -165,7 +175,8 @@ impl Pacing {
             }
             DiskRequest::Write { file, len, .. } => {
                 paced.is_bulk.set(len as usize > RING_WRITE_BYTES_MAX && !paced.is_journal);
-                paced.must_yield.set(paced.is_bulk.get() && queues.bulk_writes.is_enforced(now));
+                let must_yield = paced.is_bulk.get() && queues.bulk_writes.is_enforced(now);
+                paced.part_bytes.set(must_yield.then_some(queues.part_bytes));
                 if paced.is_bulk.get() {
                     queues.device.iops.on_large_write(now, len);
                     queues.bulk_writes.hold(file, Charge { op, bytes: len.into() }, request);
@@ -189,7 +200,7 @@ impl Pacing {
             !queue.held.is_empty()
                 && (queue.started.is_empty() || in_flight < REQUESTS_MAX && queue.has_room(now))
         };
-        self.queues().filter(may_start).min_by_key(|queue| queue.started.len())?.start_next()
+        self.queues().filter(may_start).min_by_key(|queue| queue.started.len())?.start_next(now)
     }
 
     /// Called when a request completes. If it has made a small write durable and the disk's IOPS budget is used up, returns
@@ -198,7 +209,9 @@ impl Pacing {
         let mut paced = None;
         for (directory, queues) in &mut self.0 {
             queues.reads.on_done(op);
-            queues.bulk_writes.on_done(op);
+            if let Some((charge, since)) = queues.bulk_writes.on_done(op) {
+                queues.on_bulk_write_done(charge.bytes, now - since);
+            }
             if let Some((_, since)) = queues.journal_request.take_if(|(own, _)| *own == op) {
                 queues.device.iops.on_journal_request_done(now - since);
             }
@@ -227,7 +240,8 @@ struct Queue {
     /// The held requests, grouped by file. Files are served round-robin, so that a reader of recent records does not
     /// wait for all readers of old records.
     held: VecDeque<HeldRequests>,
-    started: Vec<Charge>,
+    /// The requests in flight, and when they started.
+    started: Vec<(Charge, Monotonic)>,
     renew_at: Monotonic,
 }
 
@@ -276,21 +290,23 @@ impl Queue {
         !self.is_enforced(now) || self.budget.bytes_in_flight.load(Relaxed) < BUDGET_BYTES
     }
 
-    fn start_next(&mut self) -> Option<(OpId, DiskRequest)> {
+    fn start_next(&mut self, now: Monotonic) -> Option<(OpId, DiskRequest)> {
         let mut held = self.held.pop_front()?;
         let (charge, request) = held.requests.pop_front()?;
         if !held.requests.is_empty() {
             self.held.push_back(held);
         }
         self.budget.bytes_in_flight.fetch_add(charge.bytes, Relaxed);
-        self.started.push(charge);
+        self.started.push((charge, now));
         Some((charge.op, request))
     }
 
-    fn on_done(&mut self, op: OpId) {
-        if let Some(index) = self.started.iter().position(|charge| charge.op == op) {
-            self.budget.bytes_in_flight.fetch_sub(self.started.swap_remove(index).bytes, Relaxed);
-        }
+    /// Returns the request's charge and start time, if it was one of this queue's.
+    fn on_done(&mut self, op: OpId) -> Option<(Charge, Monotonic)> {
+        let index = self.started.iter().position(|(charge, _)| charge.op == op)?;
+        let (charge, since) = self.started.swap_remove(index);
+        self.budget.bytes_in_flight.fetch_sub(charge.bytes, Relaxed);
+        Some((charge, since))
     }
 }
 
@@ -372,19 +388,23 @@ mod tests {
     }
 
     #[test]
-    fn bulk_write_is_split_only_while_a_journal_is_busy() {
+    fn bulk_write_is_split_only_on_a_slow_disk_with_a_busy_journal() {
         let [mut quiet, mut bulk] = shards();
-        let mut part_bytes_at = |now| {
+        let mut part_kib = |now, duration_us| {
             let segment = file_on(0);
             bulk.admit(now, &segment, OpId(0), write(0, 1 << 20));
-            segment.write_bytes_max()
+            start_all(&mut bulk, now);
+            bulk.on_done(now + Nanos::from_micros(duration_us), OpId(0));
+            segment.write_bytes_max().map(|bytes| bytes >> 10)
         };
-        assert_eq!(part_bytes_at(NOW), None);
+        assert_eq!(part_kib(NOW, 3_000), None);
 
+        // Each write is split according to the duration of the previous one.
         let journal = PacedFile::new(&name::journals(DirectoryId(0)), false);
         (0..5).for_each(|op| _ = quiet.admit(NOW, &journal, OpId(op), write(0, 4096)));
-        assert_eq!(part_bytes_at(NOW), Some(YIELDING_WRITE_BYTES_MAX));
-        assert_eq!(part_bytes_at(NOW + ENFORCE_FOR), None);
+        let parts = [1_400, 400, 3_000].map(|duration_us| part_kib(NOW, duration_us));
+        assert_eq!(parts, [256, 512, 1792].map(Some));
+        assert_eq!(part_kib(NOW + ENFORCE_FOR, 3_000), None);
     }
 
     #[test]

@@ -179,7 +179,7 @@ async fn write(core: &Core, file: FileId, position: u64, slot: Slot, len: usize)
     let file = file_of(core, file)?;
     file.was_written.set(true);
 
-    let part_bytes_max = file.paced.write_bytes_max().unwrap_or(IO_BYTES_MAX);
+    let part_bytes_max = file.paced.write_bytes_max().unwrap_or(usize::MAX).min(IO_BYTES_MAX);
     let first_len = len.min(part_bytes_max);
     let loan = Loan::new(core, slot);
     let buffer = core.with(|inner| inner.memory.prefix(slot, first_len));
