@@ -20,6 +20,8 @@ pub struct Cgroup {
     pub quota_cores: Option<f64>,
     /// Fraction of periods in which the quota ran out, from 0 to 1.
     pub throttled_share: Option<f64>,
+    /// Number of periods so far in which the quota ran out.
+    pub throttled_periods: u64,
     /// The cores that the group may use.
     pub cpuset: Option<Vec<usize>>,
     /// Memory usage at which the kernel throttles or kills the group's processes.
@@ -51,31 +53,37 @@ impl Cgroup {
         };
         let quotas = folders("cpu").into_iter().filter_map(|it| Some((quota(files, &it)?, it)));
         let tightest = quotas.min_by(|a, b| a.0.total_cmp(&b.0));
-        let throttled_share = tightest.as_ref().and_then(|(_, folder)| {
-            let stat = files(&format!("{folder}/cpu.stat"))?;
-            let count = |name| {
-                stat.lines().find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
-            };
-            Some(count("nr_throttled")? as f64 / count("nr_periods")?.max(1) as f64)
-        });
+        let stat = tightest.as_ref().and_then(|(_, folder)| files(&format!("{folder}/cpu.stat")));
+        let count = |name| {
+            let mut lines = stat.iter().flat_map(|stat| stat.lines());
+            lines.find_map(|line| line.strip_prefix(name)?.trim().parse::<u64>().ok())
+        };
+        let throttled_periods = count("nr_throttled");
+        let throttled_share = throttled_periods
+            .zip(count("nr_periods"))
+            .map(|(throttled, periods)| throttled as f64 / periods.max(1) as f64);
         let cpusets = texts("cpuset", &["cpuset.cpus.effective", "cpuset.effective_cpus"]);
         let memory = texts("memory", &["memory.max", "memory.high", "memory.limit_in_bytes"]);
         let memory = memory.iter().filter_map(|text| text.parse().ok());
-        let mut io_limits = Vec::new();
+        let lines = |text: &String| text.lines().map(str::to_owned).collect::<Vec<_>>();
+        let mut io_limits: Vec<_> = texts("blkio", &["io.max"]).iter().flat_map(lines).collect();
+        // Version 1 does not apply a group's I/O limits to its descendants.
+        let own_folder = folders("blkio").into_iter().next();
         for (file, separator) in [
-            ("io.max", " "),
             ("blkio.throttle.write_bps_device", " wbps="),
             ("blkio.throttle.write_iops_device", " wiops="),
             ("blkio.throttle.read_bps_device", " rbps="),
             ("blkio.throttle.read_iops_device", " riops="),
         ] {
-            for text in texts("blkio", &[file]) {
+            if let Some(text) = own_folder.as_ref().and_then(|own| files(&format!("{own}/{file}")))
+            {
                 io_limits.extend(text.lines().map(|line| line.replacen(' ', separator, 1)));
             }
         }
         Self {
             quota_cores: tightest.map(|(cores, _)| cores),
             throttled_share,
+            throttled_periods: throttled_periods.unwrap_or(0),
             cpuset: cpusets.first().and_then(|list| parse_cores(list)),
             memory_bytes: memory.filter(|bytes| *bytes < UNLIMITED_BYTES).min(),
             host_memory_bytes: host_memory_bytes(files),

@@ -40,6 +40,11 @@ impl BlockDevice {
         }
     }
 
+    /// The number of the whole disk, such as `259:0`. All partitions of a disk have the same one.
+    pub fn disk_number(&self) -> &str {
+        self.numbers.last().map_or("", String::as_str)
+    }
+
     /// Whether an `O_DSYNC` write is a single command. Otherwise the kernel sends a cache flush after the write.
     pub fn has_cheap_dsync(&self) -> bool {
         self.has_fua || !self.has_write_cache
@@ -81,10 +86,11 @@ mod tests {
     }
 
     #[test]
-    fn version_1_limit_comes_from_the_blkio_controller() {
+    fn version_1_limit_comes_from_the_own_group_only() {
         let files = [
             ("proc/self/cgroup", "3:blkio:/broker\n0::/"),
             ("proc/self/mountinfo", "1 0 0:1 / /blkio rw - cgroup none rw,blkio"),
+            ("blkio/blkio.throttle.write_iops_device", "254:0 100"),
             ("blkio/broker/blkio.throttle.write_iops_device", "254:0 3000"),
             ("blkio/broker/blkio.throttle.read_iops_device", "254:0 50"),
         ];

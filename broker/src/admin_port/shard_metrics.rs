@@ -102,6 +102,8 @@ pub const METRICS: &[(&str, &str, &str)] = &[
         including padding."),
     ("journals_ready", "journals_ready", "Redo journals in use. Without one, each lane fsyncs \
         its own segment."),
+    ("writes_paced", "writes_paced_total", "Times that small writes were held back to stay below \
+        the disk's IOPS limit."),
     ("write_groups_restored", "journal_restored_write_groups_total", "Write groups that were \
         restored from the redo journals at startup."),
     ("log_rolls", "log_rolls_total", "Rollovers to a new segment."),

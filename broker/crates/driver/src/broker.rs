@@ -162,7 +162,7 @@ impl Driver {
         let handles = (0..shards).map(|_| ShardHandle::new().map_err(StartError::thread));
         let (handles, receivers): (Vec<_>, Vec<_>) = handles.collect::<Result<_, _>>()?;
         broker.start_gate(config, connection_limits, &handles).map_err(StartError::thread)?;
-        let devices = Devices::of(&directories, &config.log);
+        let devices = Devices::of(&directories, config.log.flush);
         let worker = bucket::new_worker(&directories, &cores);
         let parts =
             shard_configs.into_iter().zip(mailboxes).zip(receivers.into_iter().zip(executors));
@@ -204,7 +204,7 @@ impl Driver {
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             io = %io_backend, "broker ready");
         let (groups_max, throttle_watch) =
-            (config.admin.series_max as usize, ThrottleWatch::new(&devices));
+            (config.admin.series_max as usize, ThrottleWatch::new(&devices, &config.log));
         let monitor_thread =
             monitor.start(broker.handles(), broker.keyring(), groups_max, throttle_watch);
         broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);

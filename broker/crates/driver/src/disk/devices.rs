@@ -6,12 +6,12 @@ use std::sync::Arc;
 
 use corelog_base::io::disk::{DirectoryId, DiskPath};
 use corelog_log::format::name;
-use corelog_tuning::{BlockDevice, Cgroup};
+use corelog_tuning::BlockDevice;
 
 use super::directories::Directories;
 use super::iops::IopsBudget;
 use super::pacing::ByteBudget;
-use crate::config::{FlushMethod, LogSettings};
+use crate::config::FlushMethod;
 
 /// The device of each data directory. Each shard gets a clone.
 #[derive(Clone, Debug)]
@@ -23,37 +23,29 @@ pub struct Devices {
 #[derive(Debug)]
 pub struct Device {
     pub facts: BlockDevice,
-    /// The IOPS limit from the configuration or the cgroup.
-    pub known_iops: Option<u32>,
     pub iops: IopsBudget,
     pub reads: Arc<ByteBudget>,
     pub bulk_writes: Arc<ByteBudget>,
 }
 
 impl Device {
-    pub fn new(facts: BlockDevice, known_iops: Option<u32>) -> Self {
+    pub fn new(facts: BlockDevice) -> Self {
         let iops = IopsBudget::default();
-        iops.set_limit(known_iops);
-        Self { facts, known_iops, iops, reads: Arc::default(), bulk_writes: Arc::default() }
+        Self { facts, iops, reads: Arc::default(), bulk_writes: Arc::default() }
     }
 }
 
 impl Devices {
-    /// Determines the device of each directory. Directories in the same file system share a device.
-    pub fn of(directories: &Directories, settings: &LogSettings) -> Self {
-        let cgroup = Cgroup::of_this_process();
-        let configured_iops = Some(settings.disk_iops).filter(|iops| *iops > 0);
-        let mut by_number = BTreeMap::new();
+    /// Determines the device of each directory. Directories on the same disk share a device, even in different partitions.
+    pub fn of(directories: &Directories, flush: FlushMethod) -> Self {
+        let mut by_disk = BTreeMap::new();
         let devices = directories.iter().map(|(directory, path)| {
-            let number = path.metadata().map_or(0, |metadata| metadata.dev());
-            let device = by_number.entry(number).or_insert_with(|| {
-                let facts = BlockDevice::of(number);
-                let iops = configured_iops.or(facts.write_iops_max(&cgroup));
-                Arc::new(Device::new(facts, iops))
-            });
+            let facts = BlockDevice::of(path.metadata().map_or(0, |metadata| metadata.dev()));
+            let disk = facts.disk_number().to_owned();
+            let device = by_disk.entry(disk).or_insert_with(|| Arc::new(Device::new(facts)));
             (directory, Arc::clone(device))
         });
-        Self::new(devices.collect(), settings.flush)
+        Self::new(devices.collect(), flush)
     }
 
     pub fn new(by_directory: BTreeMap<DirectoryId, Arc<Device>>, flush: FlushMethod) -> Self {

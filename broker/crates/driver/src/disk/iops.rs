@@ -38,6 +38,8 @@ pub struct IopsBudget {
     large_operations: AtomicU64,
     stalls: AtomicU64,
     stalled_ns: AtomicU64,
+    /// The end of the latest stall, a [`Monotonic`].
+    stalled_until: AtomicU64,
 }
 
 /// A device's activity since the previous sample.
@@ -89,11 +91,16 @@ impl IopsBudget {
     }
 
     /// Records how long a journal's write or fsync took.
-    pub fn on_journal_request_done(&self, duration: Nanos) {
-        if duration >= STALL_MIN {
-            self.stalls.fetch_add(1, Relaxed);
-            self.stalled_ns.fetch_add(duration.0, Relaxed);
+    pub fn on_journal_request_done(&self, submitted_at: Monotonic, now: Monotonic) {
+        if now - submitted_at < STALL_MIN {
+            return;
         }
+
+        // One stall of the device delays all shards, and must count only once.
+        let counted_until = self.stalled_until.fetch_max(now.0, Relaxed);
+        let start = submitted_at.0.max(counted_until);
+        self.stalled_ns.fetch_add(now.0.saturating_sub(start), Relaxed);
+        self.stalls.fetch_add((now.0 >= start + STALL_MIN.0).into(), Relaxed);
     }
 
     pub fn take_activity(&self) -> Activity {
@@ -147,6 +154,17 @@ mod tests {
             }
         });
         assert!((1_400..1_420).contains(&operations), "{operations}");
+    }
+
+    #[test]
+    fn stall_that_delays_many_shards_counts_once() {
+        let budget = IopsBudget::default();
+        for shard in 0..32 {
+            let submitted_at = START + Nanos::from_micros(shard);
+            budget.on_journal_request_done(submitted_at, submitted_at + Nanos::from_millis(11));
+        }
+        let Activity { stalls, stalled, .. } = budget.take_activity();
+        assert_eq!((stalls, stalled.as_millis()), (1, 11));
     }
 
     #[test]

@@ -213,7 +213,7 @@ impl Pacing {
                 queues.on_bulk_write_done(charge.bytes, now - since);
             }
             if let Some((_, since)) = queues.journal_request.take_if(|(own, _)| *own == op) {
-                queues.device.iops.on_journal_request_done(now - since);
+                queues.device.iops.on_journal_request_done(since, now);
             }
             if let Some(index) = queues.small_flushes.iter().position(|flush| *flush == op) {
                 queues.small_flushes.swap_remove(index);
@@ -326,8 +326,7 @@ mod tests {
 
     /// Creates the pacing state for each shard of a broker with two devices.
     fn shards<const COUNT: usize>() -> [Pacing; COUNT] {
-        let device =
-            |number| (DirectoryId(number), Arc::new(Device::new(BlockDevice::of(0), None)));
+        let device = |number| (DirectoryId(number), Arc::new(Device::new(BlockDevice::of(0))));
         let devices = Devices::new([0, 1].map(device).into(), FlushMethod::Auto);
         [(); COUNT].map(|()| Pacing::new(&devices))
     }

@@ -1,4 +1,5 @@
-//! Detects an IOPS limit that the kernel does not report, as on most cloud volumes.
+//! Determines each device's IOPS limit. It comes from the configuration or the cgroup, or is detected if the kernel does not
+//! report it, as on most cloud volumes.
 //!
 //! ```text
 //! Watching ─ three throttled samples in a row ─ Pacing ─ after a while ─ Probing ─ no throttled sample ─ Watching
@@ -14,9 +15,11 @@ use std::time::Instant;
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Nanos;
 use corelog_health::report::Fault;
+use corelog_tuning::Cgroup;
 
 use super::devices::{Device, Devices};
 use super::iops::Activity;
+use crate::config::LogSettings;
 
 /// How many samples in a row must look throttled. A host's occasional hiccup does not last that long at a steady rate.
 const SAMPLES_MIN: u32 = 3;
@@ -25,34 +28,65 @@ const PROBE_INTERVAL_FIRST: Nanos = Nanos::from_secs(60);
 const PROBE_INTERVAL_MAX: Nanos = Nanos::from_secs(3600);
 const PROBE_DURATION: Nanos = Nanos::from_secs(10);
 
-/// Watches the devices for hidden IOPS limits, and paces their writes accordingly.
+/// Keeps the devices' IOPS budgets in line with their limits, which may change at any time.
 #[derive(Debug)]
 pub struct ThrottleWatch {
-    /// Each device, with the first of its data directories.
-    devices: Vec<(DirectoryId, Arc<Device>, ThrottleDetector)>,
+    devices: Vec<WatchedDevice>,
+    configured_iops: Option<u32>,
     sampled_at: Instant,
+    /// [`Cgroup::throttled_periods`] at the last sample.
+    cpu_throttled_periods: u64,
+}
+
+#[derive(Debug)]
+struct WatchedDevice {
+    /// The first data directory on this device.
+    directory: DirectoryId,
+    device: Arc<Device>,
+    /// The limit from the configuration or the cgroup.
+    known_iops: Option<u32>,
+    detector: ThrottleDetector,
 }
 
 impl ThrottleWatch {
-    pub fn new(all: &Devices) -> Self {
-        let mut devices = Vec::new();
+    pub fn new(all: &Devices, settings: &LogSettings) -> Self {
+        let mut devices: Vec<WatchedDevice> = Vec::new();
         for (directory, device) in all.iter() {
-            if !devices.iter().any(|(_, known, _)| Arc::ptr_eq(known, device)) {
-                devices.push((directory, Arc::clone(device), ThrottleDetector::default()));
+            if !devices.iter().any(|known| Arc::ptr_eq(&known.device, device)) {
+                let (device, detector) = (Arc::clone(device), ThrottleDetector::default());
+                devices.push(WatchedDevice { directory, device, known_iops: None, detector });
             }
         }
-        Self { devices, sampled_at: Instant::now() }
+        let configured_iops = Some(settings.disk_iops).filter(|iops| *iops > 0);
+        Self { devices, configured_iops, sampled_at: Instant::now(), cpu_throttled_periods: 0 }
     }
 
     /// Samples the devices, which should happen about once a second. Returns a fault for each throttled device.
-    pub fn sample(&mut self) -> Vec<Fault> {
+    pub fn sample(&mut self, cgroup: &Cgroup) -> Vec<Fault> {
         let previous = std::mem::replace(&mut self.sampled_at, Instant::now());
         let duration = Nanos((self.sampled_at - previous).as_nanos() as u64);
 
+        // A CPU quota stops the shards in the same rhythm as an IOPS limit does, and they cannot tell the two apart.
+        let periods_before =
+            std::mem::replace(&mut self.cpu_throttled_periods, cgroup.throttled_periods);
+        let is_cpu_throttled = cgroup.throttled_periods > periods_before;
+
         let mut faults = Vec::new();
-        for (directory, device, detector) in &mut self.devices {
-            detector.on_sample(device.iops.take_activity(), duration);
-            device.iops.set_limit(detector.pacing_iops().or(device.known_iops));
+        for WatchedDevice { directory, device, known_iops, detector } in &mut self.devices {
+            let iops = self.configured_iops.or(device.facts.write_iops_max(cgroup));
+            if std::mem::replace(known_iops, iops) != iops {
+                let directory = directory.0;
+                match iops {
+                    Some(iops) => tracing::info!(directory, iops, "the disk has an IOPS limit"),
+                    None => tracing::info!(directory, "the disk's IOPS limit is gone"),
+                }
+            }
+
+            let activity = device.iops.take_activity();
+            let stalls = if is_cpu_throttled { 0 } else { activity.stalls };
+            detector.on_sample(Activity { stalls, ..activity }, duration);
+            device.iops.set_limit(detector.pacing_iops().or(iops));
+
             let fault = |iops| Fault::DiskThrottled { directory: directory.0, iops };
             faults.extend(detector.detected_iops().map(fault));
         }
@@ -162,7 +196,13 @@ fn round(iops: u32) -> u32 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use corelog_base::io::time::Monotonic;
+    use corelog_tuning::BlockDevice;
+
     use super::*;
+    use crate::config::FlushMethod;
 
     const SECOND: Nanos = Nanos::from_secs(1);
     const CALM: Activity =
@@ -185,6 +225,46 @@ mod tests {
             detector.pacing_iops().is_some()
         };
         (0..10_000).take_while(paces).count()
+    }
+
+    fn watched_device() -> (ThrottleWatch, Arc<Device>) {
+        let device = Arc::new(Device::new(BlockDevice::of(0)));
+        let devices =
+            Devices::new([(DirectoryId(0), Arc::clone(&device))].into(), FlushMethod::Auto);
+        (ThrottleWatch::new(&devices, &LogSettings::default()), device)
+    }
+
+    #[test]
+    fn pacing_follows_the_limit_of_the_cgroup() {
+        let (mut watch, device) = watched_device();
+        for (second, limit, is_paced) in [(1, "100", true), (2, "max", false)] {
+            watch.sample(&Cgroup {
+                io_limits: vec![format!("0:0 wiops={limit}")],
+                ..Cgroup::default()
+            });
+            let now = Monotonic(second * SECOND.0);
+            device.iops.on_small_operations(now, 2);
+            assert_eq!(device.iops.used_until(now).is_some(), is_paced);
+        }
+    }
+
+    #[test]
+    fn stalls_are_not_blamed_on_the_disk_while_the_cpu_quota_runs_out() {
+        for (throttled_per_second, is_reported) in [(0, true), (10, false)] {
+            let (mut watch, device) = watched_device();
+            let mut faults = Vec::new();
+            for second in 1..=5 {
+                for period in 0..10 {
+                    let now = Monotonic(second * SECOND.0) + Nanos::from_millis(100 * period);
+                    device.iops.on_small_operations(now, 300);
+                    device.iops.on_journal_request_done(now, now + Nanos::from_millis(60));
+                }
+                watch.sampled_at = Instant::now() - Duration::from_secs(1);
+                let throttled_periods = second * throttled_per_second;
+                faults.extend(watch.sample(&Cgroup { throttled_periods, ..Cgroup::default() }));
+            }
+            assert_eq!(!faults.is_empty(), is_reported);
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ use corelog_keys::Keyring;
 use corelog_protocol::ids::BrokerId;
 use corelog_protocol::message::{Finding, HealthReply, Severity};
 use corelog_runtime::IoBackend;
+use corelog_tuning::Cgroup;
 
 use super::audit::AuditLog;
 use super::log_queue::LogLosses;
@@ -117,7 +118,8 @@ impl Monitor {
             let has_inventory = is_due && (prepare_inventories(&shards, groups_max) || rounds == 0);
             let depth = if has_inventory { Depth::Inventory { groups_max } } else { Depth::Lanes };
 
-            let membership = self.run_round(&shards, depth, throttle_watch.sample());
+            let disk_faults = throttle_watch.sample(&Cgroup::of_this_process());
+            let membership = self.run_round(&shards, depth, disk_faults);
             rounds += u64::from(membership.is_some() && has_inventory == is_due);
             if membership == Some(Membership::Starting) { STARTING_INTERVAL } else { INTERVAL }
         };

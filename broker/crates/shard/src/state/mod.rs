@@ -298,7 +298,10 @@ impl ShardState {
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
             Event::DirectoriesAged { age } => cx.config.age = age,
-            Event::DiskPaced { directory, until } => self.lanes.on_disk_paced(directory, until),
+            Event::DiskPaced { directory, until } => {
+                cx.counters.writes_paced += 1;
+                self.lanes.on_disk_paced(directory, until);
+            }
             Event::DirectoryLost { directory } => self.fail_directory_everywhere(cx, directory),
             Event::HealthReported { report } => {
                 self.links.sender(&mut self.connections).broadcast_health(cx, &report)

@@ -72,6 +72,8 @@ counters! {
     journals_replayed,
     /// Write groups that the replay has copied from those journals into their segments.
     write_groups_restored,
+    /// Times that small writes were held back, because the disk's IOPS budget was used up.
+    writes_paced,
     batches_invalid,
     batches_duplicate,
     batches_out_of_sequence,
