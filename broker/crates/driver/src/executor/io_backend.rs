@@ -1,9 +1,11 @@
 //! Chooses between io_uring and threads, and starts the executors of all shards on the same backend.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 use corelog_runtime::IoBackend;
-use corelog_tuning::{Finding, check_io_uring};
+use corelog_tuning::{Finding, Topic, check_io_uring};
 
 use super::shard_thread::IdleExecutor;
 use crate::config::{Config, IoChoice};
@@ -28,6 +30,32 @@ impl ChosenIo {
         match check_io_uring() {
             Ok(()) => Ok(Self::AsConfigured(IoBackend::IoUring)),
             Err(finding) => Self::fall_back(choice, finding),
+        }
+    }
+
+    /// Falls back to threads if glommio cannot open files in one of these directories.
+    ///
+    /// glommio 0.9 takes the device with the file's major number and the minor number 0 for the file's disk, and panics if
+    /// that device is a partition. NVMe disks share their major number with the partitions of other devices.
+    pub(crate) fn for_directories(
+        self,
+        choice: IoChoice,
+        directories: &[PathBuf],
+    ) -> Result<Self, StartError> {
+        let is_misjudged = |directory: &&PathBuf| {
+            let major = libc::major(directory.metadata().map_or(0, |metadata| metadata.dev()));
+            Path::new(&format!("/sys/dev/block/{major}:0/partition")).exists()
+        };
+        match directories.iter().find(is_misjudged) {
+            Some(directory) if self.backend() == IoBackend::IoUring => {
+                let sentence = format!(
+                    "The io_uring backend cannot open files in {}, because the first block device with that disk's major \
+                     number is a partition: put the file system on an LVM volume.",
+                    directory.display()
+                );
+                Self::fall_back(choice, Finding { topic: Topic::IoUring, refusal: true, sentence })
+            }
+            _ => Ok(self),
         }
     }
 

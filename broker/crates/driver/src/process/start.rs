@@ -173,7 +173,7 @@ fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
     let directories =
         config.data.iter().map(|path| make_directory(path)).collect::<Result<Vec<_>, _>>()?;
     directories.iter().try_for_each(|path| check_mounted(path))?;
-    let io = ChosenIo::new(config.runtime.io)?;
+    let io = ChosenIo::new(config.runtime.io)?.for_directories(config.runtime.io, &directories)?;
     let uses_io_uring = io.backend() == IoBackend::IoUring;
     let mut report = corelog_tuning::inspect(&Wanted {
         directories: directories.clone(),
