@@ -19,6 +19,7 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{Incarnation, LaneId};
 
 use super::patch::{Fragment, OnDamage, patch_segment};
+use super::ring::write_bytes_max;
 use crate::format::journal::{Table, TableHeader};
 use crate::format::manifest::Manifest;
 use crate::format::name;
@@ -131,6 +132,8 @@ struct JournalContents {
     tables: BTreeMap<u64, Table>,
     /// Offsets of the blocks that the device could not read.
     bad_blocks: Vec<u64>,
+    /// Position of the oldest write that still has a table in the file.
+    first_position: u64,
 }
 
 impl Replay {
@@ -171,6 +174,7 @@ impl Replay {
         });
 
         journal.tables.extend(found.into_iter().map(|table| (table.header.position, table)));
+        journal.first_position = journal.tables.keys().next().copied().unwrap_or(0);
         let oldest = journal.last().map_or(0, |last| last.oldest);
         journal.tables = journal.tables.split_off(&oldest);
         Ok(journal)
@@ -302,7 +306,13 @@ impl JournalContents {
             }
             next = table.header.end();
         }
+
+        // The newest write is followed in the file by the oldest ones. A torn write hides only a few of those, so a larger
+        // gap is damage, and may have held newer writes.
+        let gap_bytes =
+            self.first_position.saturating_add(last.ring_bytes).saturating_sub(last.end());
         self.bytes.len() as u64 == last.ring_bytes
+            && gap_bytes <= 2 * write_bytes_max(last.ring_bytes)
     }
 
     /// Whether the device could read the needed writes, and the block in which another write would begin.

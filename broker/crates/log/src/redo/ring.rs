@@ -13,6 +13,17 @@ use corelog_base::limits::BLOCK_BYTES;
 /// their own.
 const CONTENT_BYTES_MAX: u64 = 128 << 10;
 
+/// The size of the largest write in a ring of this size. The last write before the end of the file is padded to up to twice
+/// the limit on its content.
+pub fn write_bytes_max(ring_bytes: u64) -> u64 {
+    2 * content_bytes_max(ring_bytes)
+}
+
+/// A small ring has smaller writes.
+fn content_bytes_max(ring_bytes: u64) -> u64 {
+    CONTENT_BYTES_MAX.min(ring_bytes / 16) / BLOCK_BYTES as u64 * BLOCK_BYTES as u64
+}
+
 #[derive(Debug)]
 pub struct Ring {
     bytes: u64,
@@ -40,9 +51,9 @@ impl Ring {
         self.oldest
     }
 
-    /// The most that one write may contain, in bytes. A small ring has smaller writes.
+    /// The most that one write may contain, in bytes.
     pub fn content_bytes_max(&self) -> usize {
-        CONTENT_BYTES_MAX.min(self.bytes / 16) as usize / BLOCK_BYTES * BLOCK_BYTES
+        content_bytes_max(self.bytes) as usize
     }
 
     /// Called with the position of the oldest fragment that is not stored, if there is one.
@@ -55,9 +66,7 @@ impl Ring {
     /// If a crash tears a write, the replay goes by the previous write's table, whose `oldest` may be further back. So
     /// each write leaves enough space for its successor, and a torn write never damages what the replay then needs.
     pub fn has_room(&self) -> bool {
-        // The last write before the end of the file is padded to up to twice the limit.
-        let write_bytes_max = 2 * self.content_bytes_max() as u64;
-        self.head + 2 * write_bytes_max <= self.oldest + self.bytes
+        self.head + 2 * write_bytes_max(self.bytes) <= self.oldest + self.bytes
     }
 
     /// Whether a fragment at this position has fallen so far behind that its write group should be written back.

@@ -251,6 +251,20 @@ fn replica_admits_that_it_may_have_acknowledged_a_damaged_last_fragment() {
 }
 
 #[test]
+fn large_hole_in_place_of_the_newest_journal_writes_is_noticed() {
+    let mut log = Journaled::attached(config());
+    log.commit(1, 100);
+
+    let mut crashed = log.crash();
+    let start = crashed.disk.find(JOURNAL, &body(1, 100)) / 4096 * 4096;
+    let file = crashed.disk.files.get_mut(JOURNAL).unwrap();
+    for bytes in [&mut file.live, &mut file.durable] {
+        bytes[start..][..128 << 10].fill(0);
+    }
+    crashed.assert_no_silent_loss();
+}
+
+#[test]
 fn repair_waits_until_the_manifest_excludes_the_fragments() {
     let mut source = leader(1);
     source.commit_each(P, 0..3, 100);
