@@ -76,7 +76,11 @@ fn inspect_and_export_read_through_the_journal_and_change_nothing() {
     crash(&data[0]);
     let before = contents(&data[0]);
 
-    assert_eq!(Inspection::read(&data).unwrap().damaged_files(), 0);
+    let report = Inspection::read(&data).unwrap().to_string();
+    assert!(
+        report.contains("redo journals from a crash") && report.ends_with(" 0 with damage."),
+        "{report}"
+    );
     let mut marks = 0;
     let problems = export(&data, "t", |exported| {
         marks += usize::from(exported.record.value == Some(MARK));

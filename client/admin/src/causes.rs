@@ -75,7 +75,8 @@ impl Cause {
             Self::FlushStall => (
                 "flush stall",
                 "The leader's disk was slow to write or fsync.",
-                "Look for other users of the disk and for exhausted I/O credits. `corelog-tune probe` measures \
+                "Look for other users of the disk and for exhausted I/O credits. Writes also wait to stay below an \
+                 IOPS limit, so check that `log.disk_iops` is not too low. `corelog-tune probe` measures \
                  the disk, and finds the faster `log.flush`. The pause of a quota counts here too: see \
                  `corelog quota list`.",
             ),

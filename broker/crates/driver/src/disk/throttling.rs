@@ -75,11 +75,18 @@ impl ThrottleWatch {
         for WatchedDevice { directory, device, known_iops, detector } in &mut self.devices {
             let iops = self.configured_iops.or(device.facts.write_iops_max(cgroup));
             if std::mem::replace(known_iops, iops) != iops {
-                let directory = directory.0;
-                match iops {
-                    Some(iops) => tracing::info!(directory, iops, "the disk has an IOPS limit"),
-                    None => tracing::info!(directory, "the disk's IOPS limit is gone"),
-                }
+                let source =
+                    if self.configured_iops.is_some() { "log.disk_iops" } else { "cgroup" };
+                tracing::info!(
+                    directory = directory.0,
+                    iops,
+                    source,
+                    "{}",
+                    match iops {
+                        Some(_) => "pacing small writes below an IOPS limit",
+                        None => "the IOPS limit is gone",
+                    }
+                );
             }
 
             let activity = device.iops.take_activity();

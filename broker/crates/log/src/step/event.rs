@@ -312,7 +312,7 @@ impl LossKind {
             Self::Foreign => "belongs to another broker or lane",
             Self::Outdated => "is an old copy, or is truncated",
             Self::Uncleaned => "or a later segment is a copy from before its last cleaning",
-            Self::Journal => "lacks a complete redo journal with the lane's latest records",
+            Self::Journal => "lacks a complete redo journal with the latest records of the lane",
         }
     }
 }

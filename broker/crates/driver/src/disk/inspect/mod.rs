@@ -39,6 +39,8 @@ pub struct Inspection {
     lanes: BTreeMap<LaneId, FoundLane>,
     /// The directories that still hold a replica's files although the metadata places that replica elsewhere.
     leftovers: BTreeMap<LaneId, DirectoryId>,
+    /// The folders of redo journals whose replay would change a file.
+    pending_journals: Vec<PathBuf>,
     /// The highest partition id that any lane knows.
     last_partition: Option<PartitionId>,
     /// The locks that prevent brokers from using the directories.
@@ -86,6 +88,11 @@ impl Inspection {
         lanes.retain(|files| files.lane != LaneId::METADATA || recovered.is_none());
         let mut inspection =
             Self { metadata: recovered.unwrap_or_default(), locks, ..Self::default() };
+        for (directory, (_, replayed)) in directories.iter().zip(&read) {
+            if !replayed.is_empty() {
+                inspection.pending_journals.push(directory.join(name::JOURNALS));
+            }
+        }
         for files in lanes {
             let id = files.lane;
             if inspection.is_leftover(&files) {
@@ -303,6 +310,14 @@ impl fmt::Display for Inspection {
                 }
                 Condition::Damaged(reason) => writeln!(f, "damaged: {reason}"),
             }?;
+        }
+        for folder in &self.pending_journals {
+            writeln!(
+                f,
+                "{} has redo journals from a crash, whose records are included here. Do not delete them: the next \
+                 startup replays them.",
+                folder.display()
+            )?;
         }
         writeln!(f)?;
         self.write_topics(f)?;
