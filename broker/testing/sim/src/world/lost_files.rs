@@ -4,7 +4,7 @@
 //! brokers. A single broker may refuse to open the lane, in which case the operator puts the files back. If it serves
 //! the lane, no record may be missing.
 
-use corelog_base::io::disk::DiskPath;
+use corelog_base::io::disk::{DirectoryId, DiskPath};
 use corelog_log::format::manifest::Manifest;
 use corelog_log::format::name::{self, Name};
 use corelog_protocol::ids::LaneId;
@@ -111,7 +111,16 @@ impl World {
         self.counts.one("lanes refused for lost files");
         self.power_cut(broker, CutStyle::Bare, false);
         let mut image = self.machines[broker].disk.crash(|_| true);
+
+        // A lane that was served may have newer segments by now, so putting its manifest back would be a second loss.
+        let mut newer_manifests = image.files.clone();
+        newer_manifests.retain(|path, _| {
+            let lane = name::lane_of_manifest(name_of(path));
+            let newest = |image| newest_sequence(image, broker, path.directory, lane?);
+            newest(&before).is_some() && newest(&image) > newest(&before)
+        });
         Loss::OldCopy.apply(&target, &mut image.files, &before.files);
+        image.files.extend(newer_manifests);
         self.machines[broker].disk = SimDisk::load(&image);
         self.after(1, Action::Start { broker });
     }
@@ -122,7 +131,16 @@ impl World {
 fn is_newer_than_manifest(image: &Image, broker: usize, file: &DiskPath) -> bool {
     let Name::Segment(sequence) = name::parse(name_of(file)) else { return false };
     let Ok(lane) = name_of(&folder_of(file)).parse().map(LaneId) else { return false };
-    let block = image.files.get(&name::manifest(file.directory, lane));
-    let manifest = block.and_then(|block| Manifest::decode(lane, incarnation(broker), block));
-    Some(sequence) > manifest.and_then(|manifest| manifest.newest_sequence())
+    Some(sequence) > newest_sequence(image, broker, file.directory, lane)
+}
+
+/// The newest segment that a lane's manifest lists.
+fn newest_sequence(
+    image: &Image,
+    broker: usize,
+    directory: DirectoryId,
+    lane: LaneId,
+) -> Option<u64> {
+    let block = image.files.get(&name::manifest(directory, lane))?;
+    Manifest::decode(lane, incarnation(broker), block)?.newest_sequence()
 }
