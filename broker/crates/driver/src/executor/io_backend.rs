@@ -9,6 +9,7 @@ use corelog_tuning::{Finding, Topic, check_io_uring};
 
 use super::shard_thread::IdleExecutor;
 use crate::config::{Config, IoChoice};
+use crate::disk::identity;
 use crate::process::start_error::StartError;
 
 /// The backend that `runtime.io` resolves to on this host.
@@ -33,26 +34,14 @@ impl ChosenIo {
         }
     }
 
-    /// Falls back to threads if glommio cannot open files in one of these directories.
-    ///
-    /// glommio 0.9 takes the device with the file's major number and the minor number 0 for the file's disk, and panics if
-    /// that device is a partition. NVMe disks share their major number with the partitions of other devices.
+    /// Falls back to threads if glommio cannot use one of these data directories.
     pub(crate) fn for_directories(
         self,
         choice: IoChoice,
         directories: &[PathBuf],
     ) -> Result<Self, StartError> {
-        let is_misjudged = |directory: &&PathBuf| {
-            let major = libc::major(directory.metadata().map_or(0, |metadata| metadata.dev()));
-            Path::new(&format!("/sys/dev/block/{major}:0/partition")).exists()
-        };
-        match directories.iter().find(is_misjudged) {
-            Some(directory) if self.backend() == IoBackend::IoUring => {
-                let sentence = format!(
-                    "The io_uring backend cannot open files in {}, because the first block device with that disk's major \
-                     number is a partition: put the file system on an LVM volume.",
-                    directory.display()
-                );
+        match directories.iter().find_map(|directory| obstacle_to_io_uring(directory)) {
+            Some(sentence) if self.backend() == IoBackend::IoUring => {
                 Self::fall_back(choice, Finding { topic: Topic::IoUring, refusal: true, sentence })
             }
             _ => Ok(self),
@@ -113,4 +102,30 @@ impl ChosenIo {
             }),
         }
     }
+}
+
+/// Why glommio 0.9 cannot use this data directory, and what to do about it.
+fn obstacle_to_io_uring(directory: &Path) -> Option<String> {
+    let device_of = |path: &Path| path.metadata().ok().map(|metadata| metadata.dev());
+    let device = device_of(directory)?;
+
+    // glommio takes the device with the same major number and the minor number 0 for the disk, and panics if that device
+    // is a partition. NVMe disks share their major number with the partitions of other devices.
+    if Path::new(&format!("/sys/dev/block/{}:0/partition", libc::major(device))).exists() {
+        return Some(format!(
+            "The io_uring backend cannot open files in {}, because the first block device with that disk's major number \
+             is a partition: put the file system on an LVM volume.",
+            directory.display()
+        ));
+    }
+
+    // glommio misjudges a device unless the first file that it opens there has contents. The shards take care of that only
+    // for the device of the data directory itself.
+    let mut folders = identity::FOLDERS.iter().map(|name| directory.join(name));
+    let elsewhere =
+        folders.find(|folder| device_of(folder).is_some_and(|other| other != device))?;
+    Some(format!(
+        "The io_uring backend needs {} on the same file system as its data directory: move it there.",
+        elsewhere.display()
+    ))
 }
