@@ -127,3 +127,31 @@ fn broker_refuses_to_start_until_a_segment_that_its_journal_needs_is_back() {
     fs::rename(aside, data.join("lanes/1")).unwrap();
     assert_eq!(marks_served(config), 2);
 }
+
+#[test]
+fn broker_whose_journals_are_removed_while_it_runs_continues_and_loses_nothing() {
+    let Some(root) = real_directory() else { return };
+    let data = root.path().join("data");
+    let config = crash(&data);
+    let broker = Broker::start(config.clone()).expect("started");
+    let client = connect(&broker);
+    let producer = client.producer();
+    let mut marks = 2;
+    let mut produce_until = |counter: &str, is_reached: fn(u64) -> bool| {
+        eventually(PATIENCE, || {
+            producer.send(&Record::to("t").value(MARK)).unwrap().wait().unwrap();
+            marks += 1;
+            let status = client.admin().status("").unwrap();
+            let index = status.names.iter().position(|name| name == counter).unwrap();
+            let total = status.shards.iter().map(|shard| shard.values[index]).sum();
+            if is_reached(total) { Ok(()) } else { Err(format!("{counter} is {total}")) }
+        });
+    };
+
+    produce_until("log_fragments", |count| count > 0);
+    fs::remove_dir_all(data.join("redo")).unwrap();
+    produce_until("journals_ready", |count| count == 0);
+    producer.send(&Record::to("t").value(MARK)).unwrap().wait().unwrap();
+    broker.stop();
+    assert_eq!(marks_served(config), marks + 1);
+}

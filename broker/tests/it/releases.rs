@@ -216,6 +216,6 @@ fn journals_are_created_only_after_the_cluster_upgrade() {
     assert_eq!((directory.join("redo").exists(), format()), (false, 6));
 
     eventually(PATIENCE, || client.admin().operate(&Operation::Upgrade { version: 5 }));
-    eventually(PATIENCE, || fs::metadata(directory.join("redo/0.redo")));
+    eventually(PATIENCE, || fs::metadata(directory.join("redo/0-0.redo")));
     assert_eq!(format(), 7, "release 0.5.0 refuses this format");
 }

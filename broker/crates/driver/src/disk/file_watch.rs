@@ -2,7 +2,7 @@
 //!
 //! Linux lets a process keep writing to an unlinked file. Every fsync succeeds, but the data is gone at the next
 //! startup. A thread therefore checks that each path still refers to the open file. If a check fails, the file's data
-//! directory is treated as failed.
+//! directory is treated as failed, unless the file is a redo journal, which the logs can do without.
 
 use std::fs::{
     Metadata, {self},
@@ -14,6 +14,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use corelog_base::io::disk::{DirectoryId, FileId};
+use corelog_log::format::name;
 
 use super::directories::Directories;
 use super::identity;
@@ -43,11 +44,23 @@ impl NamedFile {
         }
     }
 
+    pub fn is_journal(&self) -> bool {
+        self.path.parent().is_some_and(|folder| folder.ends_with(name::JOURNALS))
+            && !self.path.ends_with(identity::FILE)
+    }
+
     pub fn log_loss(&self) {
+        let consequence = match self.is_journal() {
+            true => {
+                "this redo journal is no longer used, so small writes are slower until you restart the broker"
+            }
+            false => {
+                "nothing more is written to its data directory; put the files back if you can, and restart the broker"
+            }
+        };
         tracing::error!(
             file = %self.path.display(),
-            "a file was removed, replaced or truncated while the broker was running: nothing more is written \
-             to its data directory; put the files back if you can, and restart the broker"
+            "a file was removed, replaced or truncated while the broker was running: {consequence}"
         );
     }
 }

@@ -200,7 +200,11 @@ impl Disks {
         let is_lost = self.named.get(&id) == Some(missed);
         if is_lost {
             missed.log_loss();
-            self.named.retain(|_, named| named.directory != missed.directory);
+            // The directory stays in use without its journal, so its other files must still be watched.
+            self.named.retain(|_, named| match missed.is_journal() {
+                true => named != missed,
+                false => named.directory != missed.directory,
+            });
         }
         is_lost
     }

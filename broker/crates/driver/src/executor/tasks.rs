@@ -149,7 +149,11 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         }
         Command::FileMissed(id, file) => {
             if core.with(|inner| inner.disks.confirm_loss(id, &file)) {
-                core.deliver(Event::DirectoryLost { directory: file.directory });
+                let directory = file.directory;
+                core.deliver(match file.is_journal() {
+                    true => Event::JournalLost { directory },
+                    false => Event::DirectoryLost { directory },
+                });
             }
         }
         Command::DirectoryLost(directory) => core.deliver(Event::DirectoryLost { directory }),

@@ -61,12 +61,15 @@ pub fn journals(directory: DirectoryId) -> DiskPath {
 }
 
 pub fn journal(directory: DirectoryId, shard: ShardId) -> DiskPath {
-    journals(directory).join(&format!("{shard}.redo"))
+    journals(directory).join(&format!("{}-{shard}.redo", directory.0))
 }
 
-/// Whether a file in [`JOURNALS`] is named like a journal. Other files there are left alone.
-pub fn is_journal(name: &str) -> bool {
-    name.strip_suffix(".redo").is_some_and(|shard| shard.parse::<u16>().is_ok())
+/// Whether a file in [`JOURNALS`] is named like a journal of this data directory. Other files there are left alone, so a
+/// journal that was put back into the wrong directory is not removed.
+pub fn is_journal(directory: DirectoryId, name: &str) -> bool {
+    let shard =
+        name.strip_prefix(&format!("{}-", directory.0)).and_then(|rest| rest.strip_suffix(".redo"));
+    shard.is_some_and(|shard| shard.parse::<u16>().is_ok())
 }
 
 /// The lane whose manifest has this file name.

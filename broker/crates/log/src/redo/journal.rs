@@ -84,6 +84,8 @@ pub struct RedoJournal {
     id: u64,
     state: State,
     has_failed: bool,
+    /// Whether the file has lost its name or its contents, so that a replay would not find later fragments.
+    is_lost: bool,
     ring: Ring,
     wiper: Wiper,
     /// The fragments for the next write. Each piece holds a reference to its slot.
@@ -108,6 +110,7 @@ impl RedoJournal {
             id: SegmentNonces::new(secret, salt).draw(),
             state: State::Absent { retry_at: Monotonic(0) },
             has_failed: false,
+            is_lost: false,
             wiper: Wiper::new(&ring),
             ring,
             rows: Vec::new(),
@@ -133,7 +136,7 @@ impl RedoJournal {
     #[inline]
     pub fn is_ready(&self) -> bool {
         let is_first_wipe = self.wiper.is_wiping() && self.counters.wipes == 0;
-        matches!(self.state, State::Open(..)) && !is_first_wipe && !self.has_failed
+        matches!(self.state, State::Open(..)) && !is_first_wipe && !self.has_failed && !self.is_lost
     }
 
     /// Whether a write is in flight, so that fragments have to wait.
@@ -176,6 +179,10 @@ impl RedoJournal {
     /// Called when the data directory has failed. The journal writes nothing more.
     pub fn fail(&mut self) {
         self.has_failed = true;
+    }
+
+    pub(crate) fn mark_lost(&mut self) {
+        self.is_lost = true;
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -335,7 +342,7 @@ impl RedoJournal {
             _ if self.has_failed => Completion::Failed,
             // A copy-on-write file system may run out of space although the file was allocated. As long as no log uses
             // the journal, it can simply be given up.
-            (DiskDone::Failed(DiskError::Full), _) if !self.is_ready() => {
+            (DiskDone::Failed(DiskError::Full), _) if !self.is_ready() && !self.is_lost => {
                 self.begin_closing(io, file, true);
                 Completion::Nothing
             }

@@ -68,7 +68,7 @@ impl From<DiskError> for ReplayError {
 pub async fn replay(disk: &Disk, config: ReplayConfig) -> Result<ReplayReport, ReplayError> {
     let folder = name::journals(config.directory);
     let mut files = disk.list(folder.clone()).await?;
-    files.retain(|file| name::is_journal(&file.name));
+    files.retain(|file| name::is_journal(config.directory, &file.name));
     if files.is_empty() {
         return Ok(ReplayReport::default());
     }

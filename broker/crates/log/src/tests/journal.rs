@@ -16,7 +16,7 @@ use crate::{
 };
 
 const JOURNAL_OWNER: u16 = 100;
-const JOURNAL: &str = "redo/0.redo";
+const JOURNAL: &str = "redo/0-0.redo";
 const MANIFESTS: &str = "manifests/";
 const SEGMENTS: &str = "lanes/";
 

@@ -92,6 +92,20 @@ impl RedoJournal {
         !matches!(completion, Completion::Failed)
     }
 
+    /// Called when the file was removed or truncated. The logs still have its entries in memory, so they write them back,
+    /// and continue without a journal.
+    pub fn on_lost(&mut self, io: &mut Io<'_>, logs: &mut (impl Logs + ?Sized)) {
+        self.mark_lost();
+        let users = logs.all().filter(|log| {
+            log.config().directory == self.directory() && !log.manifest.attachment().is_detached()
+        });
+        for owner in users.map(|log| log.config().owner).collect::<Vec<_>>() {
+            let log = logs.get_mut(owner);
+            log.manifest.leave_journal(None);
+            log.advance(io);
+        }
+    }
+
     /// Closes the journal after all logs have stopped. Its file is removed, unless a log has failed while it was using the
     /// journal. Returns true once the journal is closed.
     pub fn close(&mut self, io: &mut Io<'_>, logs: &(impl Logs + ?Sized)) -> bool {

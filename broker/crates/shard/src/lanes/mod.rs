@@ -277,6 +277,14 @@ impl Lanes {
         journal.on_disk(&mut cx.io(), done, logs)
     }
 
+    /// Called when this shard's journal in a data directory was removed or truncated.
+    pub fn on_journal_lost(&mut self, cx: &mut Cx<'_>, directory: DirectoryId) {
+        if let Some(journal) = self.journals.get_mut(directory) {
+            let logs = &mut LaneLogs { list: &mut self.list, active: &mut self.active };
+            journal.on_lost(&mut cx.io(), logs);
+        }
+    }
+
     /// Closes the journals after all logs have stopped. Returns true once none is open.
     pub fn close_journals(&mut self, cx: &mut Cx<'_>) -> bool {
         let logs = LaneLogs { list: &mut self.list, active: &mut self.active };

@@ -302,6 +302,7 @@ impl ShardState {
                 cx.counters.writes_paced += 1;
                 self.lanes.on_disk_paced(directory, until);
             }
+            Event::JournalLost { directory } => self.lanes.on_journal_lost(cx, directory),
             Event::DirectoryLost { directory } => self.fail_directory_everywhere(cx, directory),
             Event::HealthReported { report } => {
                 self.links.sender(&mut self.connections).broadcast_health(cx, &report)

@@ -59,6 +59,8 @@ pub enum Event {
     /// A file in this data directory was removed or replaced while the broker was running. Nothing more may be written
     /// there.
     DirectoryLost { directory: DirectoryId },
+    /// The same has happened to this shard's redo journal in a data directory. The other files are still usable.
+    JournalLost { directory: DirectoryId },
     /// The disk of this data directory has used up its IOPS budget, so small writes should not begin before `until`.
     DiskPaced { directory: DirectoryId, until: Monotonic },
     /// This broker has a new health report for the other brokers. Only shard 0 gets this event.

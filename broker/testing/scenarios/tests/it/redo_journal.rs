@@ -73,6 +73,19 @@ fn lane_whose_journal_is_removed_emptied_or_truncated_is_not_served() {
 }
 
 #[test]
+fn journal_of_another_data_directory_is_not_removed() {
+    let crashed = Crashed::new();
+    let mut image = crashed.image.clone();
+    let misplaced =
+        DiskPath { directory: DirectoryId(0), ..name::journal(DirectoryId(1), ShardId(0)) };
+    image.files.insert(misplaced.clone(), Arc::clone(&image.files[&journal()]));
+
+    let mut rig = crashed.trial.surveyor.boot(&CowImage::from(image), SEED);
+    rig.recover().unwrap();
+    assert!(rig.disk.image().to_image().files.contains_key(&misplaced));
+}
+
+#[test]
 fn accepting_a_lost_journal_never_reuses_its_offsets() {
     let mut crashed = Crashed::new();
     let intact = crashed.recover(&crashed.image).unwrap();
