@@ -11,7 +11,7 @@ use std::fs;
 use std::io::Write;
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use corelog_broker::ChosenIo;
@@ -115,11 +115,20 @@ struct Location {
 
 impl Segments {
     fn read(data: &Path) -> Result<Self> {
+        Self::read_files((1..=LANES).map(|lane| data.join(format!("lanes/{lane}"))), "seg")
+    }
+
+    /// Reads the redo journals instead, in which small records become durable first.
+    fn read_journals(data: &Path) -> Result<Self> {
+        Self::read_files([data.join("redo")], "redo")
+    }
+
+    fn read_files(folders: impl IntoIterator<Item = PathBuf>, extension: &str) -> Result<Self> {
         let mut segments = Vec::new();
-        for lane in 1..=LANES {
-            for file in fs::read_dir(data.join(format!("lanes/{lane}")))? {
+        for folder in folders {
+            for file in fs::read_dir(folder)? {
                 let path = file?.path();
-                if path.extension().is_some_and(|extension| extension == "seg") {
+                if path.extension().is_some_and(|found| found == extension) {
                     segments
                         .push(Segment { inode: path.metadata()?.ino(), bytes: fs::read(path)? });
                 }

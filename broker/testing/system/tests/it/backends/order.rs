@@ -8,7 +8,7 @@ use corelog_rig::load::Target;
 use corelog_rig::os;
 
 use super::trace::{Trace, Tracer};
-use super::{Producer, Segments, VOLUME_BYTES, on_both_backends, start};
+use super::{Location, Producer, Segments, VOLUME_BYTES, on_both_backends, start};
 
 const RECORDS: usize = 480;
 /// The first records are sent one at a time. Later records come from several threads, so they arrive during writes and
@@ -47,10 +47,12 @@ fn durable_record_is_written_then_flushed_then_acknowledged() -> Result<()> {
         }
         let trace = tracer.finish(&brokers.folder(0).join("trace"))?;
 
-        let segments = Segments::read(data)?;
+        let files = [Segments::read(data)?, Segments::read_journals(data)?];
+        let journaled = records.iter().filter(|record| files[1].find(&record.name).is_some());
+        ensure!(journaled.count() > 0, "no record has used the redo journal");
         let mut early = 0;
         for record in &records {
-            if record.is_acknowledged_early(&trace, &segments).context(record.name.clone())? {
+            if record.is_acknowledged_early(&trace, &files).context(record.name.clone())? {
                 ensure!(
                     !record.level.is_durable(),
                     "{} was acknowledged before its flush",
@@ -98,11 +100,14 @@ impl Record {
         })
     }
 
-    fn is_acknowledged_early(&self, trace: &Trace, segments: &Segments) -> Result<bool> {
-        let location = segments.find(&self.name).context("no segment has the record")?;
-        let bytes = location.position..location.position + self.value.len() as u64;
-        let durable_at = trace
-            .durable_at(location.inode, bytes)
+    /// A record is durable as soon as either its segment or the redo journal has it.
+    fn is_acknowledged_early(&self, trace: &Trace, files: &[Segments; 2]) -> Result<bool> {
+        let locations = files.iter().filter_map(|files| files.find(&self.name));
+        let durable_at = locations
+            .filter_map(|Location { inode, position }| {
+                trace.durable_at(inode, position..position + self.value.len() as u64)
+            })
+            .min()
             .context("the trace lacks its write or flush")?;
         let client = self.producer.socket.local_addr()?;
         Ok(trace.replied_at(client).context("the trace lacks its acknowledgment")? < durable_at)
