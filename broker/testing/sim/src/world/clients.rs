@@ -114,13 +114,12 @@ impl World {
 
     fn after_client(&mut self, client: usize) {
         let mut effects = std::mem::take(&mut self.clients[client].effects);
-        let mut all: Vec<_> = effects.drain(..).collect();
 
         // A workload may react to a result with another request, whose bytes must not overtake the earlier ones.
-        all.sort_by_key(|effect| {
+        effects.sort_by_key(|effect| {
             !matches!(effect, Effect::Connect { .. } | Effect::Send { .. } | Effect::Close { .. })
         });
-        for effect in all {
+        for effect in effects.drain(..) {
             self.client_effect(client, effect);
         }
         let state = &mut self.clients[client];

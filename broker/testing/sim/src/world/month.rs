@@ -96,7 +96,7 @@ impl Plan {
                 * if random.chance(1, 3) { -1 } else { 1 };
             plan.faults.push((at, FaultKind::WallJump { broker, millis }));
             plan.faults.push((
-                at + random.below(length / 3),
+                (at + random.below(length / 3)).min(plan.end),
                 FaultKind::WallJump { broker, millis: -millis },
             ));
         }
