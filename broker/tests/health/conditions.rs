@@ -249,7 +249,9 @@ const MARK: &[u8] = b"this record will be corrupt";
 /// Writes the marked record at offset 1, followed by 12 records of this size. 200 kB each are enough to seal its segment.
 fn write_mark(client: &Client, filler_bytes: usize) {
     let filler = vec![7; filler_bytes];
-    for value in [MARK].into_iter().chain([&filler[..]; 12]) {
+    // The record is too large for the redo journal, whose replay would undo the corruption.
+    let marked = [MARK, &[7; 20_000]].concat();
+    for value in [&marked[..]].into_iter().chain([&filler[..]; 12]) {
         client
             .producer()
             .send(&Record::to("orders").partition(0).value(value))
@@ -506,8 +508,9 @@ impl Drop for Throttle {
 #[test]
 fn iops_limit_that_the_broker_does_not_know_is_reported_with_its_value() {
     let (mut operator, mut brokers) = (Operator::new(), prepared::<1>());
+    // The setting takes precedence over the cgroup, so the broker does not learn the real limit from there.
+    brokers[0].set("LOG_DISK_IOPS", 1_000_000);
     let client = start(&mut brokers);
-    // The broker reads its cgroup only at startup.
     let Some(throttle) = Throttle::apply(&brokers[0], 300) else {
         return corelog_testhost::skip("cannot create a blkio cgroup");
     };
