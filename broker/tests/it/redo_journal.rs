@@ -129,7 +129,7 @@ fn broker_refuses_to_start_until_a_segment_that_its_journal_needs_is_back() {
 }
 
 #[test]
-fn broker_whose_journals_are_removed_while_it_runs_continues_and_loses_nothing() {
+fn removing_the_journals_of_a_running_broker_loses_no_records() {
     let Some(root) = real_directory() else { return };
     let data = root.path().join("data");
     let config = crash(&data);

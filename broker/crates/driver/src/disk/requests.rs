@@ -200,7 +200,7 @@ impl Disks {
         let is_lost = self.named.get(&id) == Some(missed);
         if is_lost {
             missed.log_loss();
-            // The directory stays in use without its journal, so its other files must still be watched.
+            // A lost journal does not fail its directory, so keep watching the directory's other files in that case.
             self.named.retain(|_, named| match missed.is_journal() {
                 true => named != missed,
                 false => named.directory != missed.directory,

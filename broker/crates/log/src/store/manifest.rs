@@ -240,8 +240,8 @@ impl ManifestFile {
                 .set_segments(sealed.chain(active.map(|active| active.sequence..=active.sequence)));
         }
 
-        // Without an active segment the log has accepted nothing new, so keep the previous values. In particular,
-        // a journal flag that the replay has left set must stay set, because it is the evidence of a lost journal.
+        // A log without an active segment has appended nothing since startup, so these fields keep their stored values.
+        // That matters most for `journal.is_needed`: if the replay has left it set, it is the only evidence of a lost journal.
         if active.is_some() {
             content.journal = self.attachment.mark();
             content.durable_end = tail.durable_end;

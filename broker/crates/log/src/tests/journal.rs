@@ -1,5 +1,5 @@
-//! Tests a replica that uses a redo journal, with one kind of file slower than the others. The simulator's sweeps rarely
-//! produce these orders of completion.
+//! Tests the redo journal of a replica while writes to its manifest, its segments or the journal hang, and after the
+//! journal was damaged. The simulator's crash sweeps rarely delay one file for that long.
 
 use std::slice;
 
@@ -117,7 +117,7 @@ impl Crashed {
         }
     }
 
-    /// Checks that the replica either has its acknowledged entries, or admits that it may have lost them.
+    /// Checks that the replica either has its acknowledged entries, or reports that it may have lost them.
     fn assert_no_silent_loss(&self) {
         let rig = self.recover();
         let (_, acked_bound) = rig.ends();
@@ -239,7 +239,7 @@ fn replica_keeps_the_journaled_part_of_a_torn_write_group() {
 }
 
 #[test]
-fn replica_admits_that_it_may_have_acknowledged_a_damaged_last_fragment() {
+fn corrupt_last_fragment_is_not_lost_silently() {
     let mut log = Journaled::attached(config());
     log.commit(1, 100);
     log.commit(2, 100);

@@ -151,8 +151,8 @@ impl Log {
     }
 
     fn on_journal_write_done(&mut self, io: &mut Io<'_>, completion: Completion) {
-        // After a failure nothing is acknowledged.
         match completion {
+            // A failed log acknowledges nothing, even if its fragment has become durable.
             Completion::Durable(times) if self.common.failure.is_none() => {
                 let Self { common, tail, partitions, .. } = self;
                 self.writer.on_fragment_durable(common, tail, partitions, times);

@@ -59,7 +59,7 @@ pub enum Event {
     /// A file in this data directory was removed or replaced while the broker was running. Nothing more may be written
     /// there.
     DirectoryLost { directory: DirectoryId },
-    /// The same has happened to this shard's redo journal in a data directory. The other files are still usable.
+    /// This shard's redo journal in this data directory was removed or truncated. The other files are still usable.
     JournalLost { directory: DirectoryId },
     /// The disk of this data directory has used up its IOPS budget, so small writes should not begin before `until`.
     DiskPaced { directory: DirectoryId, until: Monotonic },

@@ -82,8 +82,8 @@ impl Plan {
         for producer in &mut plan.producers {
             *producer = ProducerPlan { value_bytes_max: 1_000 << random.below(3), ..*producer };
         }
-        // A leader whose clock disagrees with the others' expires nothing, and it stays the leader if the operator has drained
-        // them. So every clock is set right in the end.
+        // Undo every clock jump at the end of the run, so that retention can catch up. A broker with a wrong clock expires no
+        // records, and cannot hand over its leaderships if the operator has drained all other brokers.
         for (_, fault) in plan.faults.clone() {
             if let FaultKind::WallJump { broker, millis } = fault {
                 plan.faults.push((plan.end, FaultKind::WallJump { broker, millis: -millis }));
