@@ -14,7 +14,6 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use corelog_base::io::disk::{DirectoryId, FileId};
-use corelog_log::format::name;
 
 use super::directories::Directories;
 use super::identity;
@@ -31,6 +30,8 @@ pub struct NamedFile {
     pub directory: DirectoryId,
     pub inode: u64,
     pub bytes: u64,
+    /// The loss of a redo journal does not fail its data directory.
+    pub is_journal: bool,
 }
 
 impl NamedFile {
@@ -44,13 +45,8 @@ impl NamedFile {
         }
     }
 
-    pub fn is_journal(&self) -> bool {
-        self.path.parent().is_some_and(|folder| folder.ends_with(name::JOURNALS))
-            && !self.path.ends_with(identity::FILE)
-    }
-
     pub fn log_loss(&self) {
-        let consequence = match self.is_journal() {
+        let consequence = match self.is_journal {
             true => {
                 "this redo journal is no longer used, so small writes are slower until you restart the broker"
             }
@@ -77,7 +73,7 @@ pub fn start(
             action: "read",
             error,
         })?;
-        Ok(NamedFile { path, directory, inode: found.ino(), bytes: found.len() })
+        Ok(NamedFile { path, directory, inode: found.ino(), bytes: found.len(), is_journal: false })
     };
     let mut identities =
         directories.iter().map(identity_of).collect::<Result<Vec<_>, StartError>>()?;

@@ -11,7 +11,7 @@ use corelog_base::io::time::Monotonic;
 use corelog_base::log_limit::OncePerSecond;
 use corelog_runtime::DirectFile;
 
-use super::devices::Devices;
+use super::devices::{Devices, is_in_journal_folder};
 use super::directories::Directories;
 use super::file_watch::NamedFile;
 use super::pacing::{PacedFile, Pacing};
@@ -170,7 +170,8 @@ impl Disks {
     pub fn on_named(&mut self, file: FileId, disk_path: &DiskPath, bytes: u64) {
         let Some(open) = self.files.get(&file) else { return };
         let (path, inode) = (open.path.clone(), open.direct.inode());
-        self.named.insert(file, NamedFile { path, directory: disk_path.directory, inode, bytes });
+        let (directory, is_journal) = (disk_path.directory, is_in_journal_folder(disk_path));
+        self.named.insert(file, NamedFile { path, directory, inode, bytes, is_journal });
     }
 
     /// Called before the shard closes or renames this file. Returns the file's size.
@@ -201,7 +202,7 @@ impl Disks {
         if is_lost {
             missed.log_loss();
             // A lost journal does not fail its directory, so keep watching the directory's other files in that case.
-            self.named.retain(|_, named| match missed.is_journal() {
+            self.named.retain(|_, named| match missed.is_journal {
                 true => named != missed,
                 false => named.directory != missed.directory,
             });

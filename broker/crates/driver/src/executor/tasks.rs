@@ -150,7 +150,7 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::FileMissed(id, file) => {
             if core.with(|inner| inner.disks.confirm_loss(id, &file)) {
                 let directory = file.directory;
-                core.deliver(match file.is_journal() {
+                core.deliver(match file.is_journal {
                     true => Event::JournalLost { directory },
                     false => Event::DirectoryLost { directory },
                 });

@@ -58,6 +58,15 @@ enum State {
     Closed,
 }
 
+/// Why a journal takes no more fragments.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Fault {
+    /// The file has lost its name or its contents, so that a replay would not find later fragments.
+    Lost,
+    /// The data directory has failed.
+    Failed,
+}
+
 /// The write in flight.
 #[derive(Clone, Copy, Debug)]
 struct WriteInFlight {
@@ -83,9 +92,7 @@ pub struct RedoJournal {
     /// The secret that marks the journal's tables, and that the manifests refer to.
     id: u64,
     state: State,
-    has_failed: bool,
-    /// Whether the file has lost its name or its contents, so that a replay would not find later fragments.
-    is_lost: bool,
+    fault: Option<Fault>,
     ring: Ring,
     wiper: Wiper,
     /// The fragments for the next write. Each piece holds a reference to its slot.
@@ -109,8 +116,7 @@ impl RedoJournal {
             config,
             id: SegmentNonces::new(secret, salt).draw(),
             state: State::Absent { retry_at: Monotonic(0) },
-            has_failed: false,
-            is_lost: false,
+            fault: None,
             wiper: Wiper::new(&ring),
             ring,
             rows: Vec::new(),
@@ -136,7 +142,7 @@ impl RedoJournal {
     #[inline]
     pub fn is_ready(&self) -> bool {
         let is_first_wipe = self.wiper.is_wiping() && self.counters.wipes == 0;
-        matches!(self.state, State::Open(..)) && !is_first_wipe && !self.has_failed && !self.is_lost
+        matches!(self.state, State::Open(..)) && !is_first_wipe && self.fault.is_none()
     }
 
     /// Whether a write is in flight, so that fragments have to wait.
@@ -149,7 +155,7 @@ impl RedoJournal {
     #[inline]
     pub fn due_at(&self) -> Monotonic {
         match self.state {
-            _ if self.has_failed => Monotonic::NEVER,
+            _ if self.has_failed() => Monotonic::NEVER,
             State::Absent { retry_at } => retry_at,
             State::Open(_, None) => {
                 self.background_write_at().min(self.write_back_at).max(self.held_until)
@@ -171,18 +177,23 @@ impl RedoJournal {
     /// Whether a wipe has yet to overwrite fragments from this time or before. Returns false for a journal that has
     /// failed, which the next startup removes.
     pub fn has_fragments_through(&self, time: Monotonic) -> bool {
-        !self.has_failed
+        !self.has_failed()
             && self.wiper.has_fragments_through(time)
             && !is_planted(Bug::ErasureSkipsJournal)
     }
 
     /// Called when the data directory has failed. The journal writes nothing more.
     pub fn fail(&mut self) {
-        self.has_failed = true;
+        self.fault = Some(Fault::Failed);
+    }
+
+    #[inline]
+    fn has_failed(&self) -> bool {
+        self.fault == Some(Fault::Failed)
     }
 
     pub(crate) fn mark_lost(&mut self) {
-        self.is_lost = true;
+        self.fault.get_or_insert(Fault::Lost);
     }
 
     pub(crate) fn id(&self) -> u64 {
@@ -339,10 +350,10 @@ impl RedoJournal {
         let now = io.now.monotonic;
         self.state = State::Open(file, None);
         match (done, flight.written_at) {
-            _ if self.has_failed => Completion::Failed,
+            _ if self.has_failed() => Completion::Failed,
             // A copy-on-write file system may run out of space although the file was allocated. As long as no log uses
             // the journal, it can simply be given up.
-            (DiskDone::Failed(DiskError::Full), _) if !self.is_ready() && !self.is_lost => {
+            (DiskDone::Failed(DiskError::Full), _) if !self.is_ready() && self.fault.is_none() => {
                 self.begin_closing(io, file, true);
                 Completion::Nothing
             }
@@ -371,7 +382,9 @@ impl RedoJournal {
     pub(crate) fn close_file(&mut self, io: &mut Io<'_>, is_needed: bool) -> bool {
         match self.state {
             State::Absent { .. } => self.state = State::Closed,
-            State::Open(file, None) => self.begin_closing(io, file, !is_needed && !self.has_failed),
+            State::Open(file, None) => {
+                self.begin_closing(io, file, !is_needed && !self.has_failed())
+            }
             _ => {}
         }
         matches!(self.state, State::Closed)

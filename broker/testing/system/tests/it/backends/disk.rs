@@ -11,7 +11,7 @@ use corelog_rig::brokers::Brokers;
 use corelog_rig::os;
 use corelog_rig::rounds::counter;
 
-use super::{Producer, Segments, VOLUME_BYTES, on_both_backends, start, stored};
+use super::{DataFiles, Producer, VOLUME_BYTES, on_both_backends, start, stored};
 
 const BLOCK: u64 = 4096;
 
@@ -39,7 +39,7 @@ fn cut_a_write_short(brokers: &mut Brokers, value_bytes: usize) -> Result<()> {
     producer.store(&before)?;
     // An idle lane appends an empty write group, which the limit would make fail.
     thread::sleep(Duration::from_secs(3));
-    let segments = Segments::read(&data)?;
+    let segments = DataFiles::read(&data)?;
     let first = segments.find("the first record").context("no segment has the first record")?;
     let limit = segments.written_bytes(first.inode).next_multiple_of(BLOCK) + BLOCK;
     let process = brokers.process(0).context("the broker has exited")?;
@@ -51,7 +51,7 @@ fn cut_a_write_short(brokers: &mut Brokers, value_bytes: usize) -> Result<()> {
     println!("{:#}", answer.err().context("a torn record is acknowledged")?);
     ensure!(counter(&brokers.addresses(), "log_failures")? > 0, "the log has not failed");
     brokers.kill(0)?;
-    let segments = Segments::read(&data)?;
+    let segments = DataFiles::read(&data)?;
     ensure!(segments.find("torn head").is_some(), "the write has failed as a whole");
     ensure!(segments.find("torn tail").is_none(), "the write was complete");
 

@@ -100,7 +100,7 @@ fn stored(brokers: &Brokers) -> Result<Vec<String>> {
 }
 
 /// The contents of a broker's segment files.
-struct Segments(Vec<Segment>);
+struct DataFiles(Vec<Segment>);
 
 struct Segment {
     inode: u64,
@@ -113,7 +113,7 @@ struct Location {
     position: u64,
 }
 
-impl Segments {
+impl DataFiles {
     fn read(data: &Path) -> Result<Self> {
         Self::read_files((1..=LANES).map(|lane| data.join(format!("lanes/{lane}"))), "seg")
     }

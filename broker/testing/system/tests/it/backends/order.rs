@@ -8,7 +8,7 @@ use corelog_rig::load::Target;
 use corelog_rig::os;
 
 use super::trace::{Trace, Tracer};
-use super::{Location, Producer, Segments, VOLUME_BYTES, on_both_backends, start};
+use super::{DataFiles, Location, Producer, VOLUME_BYTES, on_both_backends, start};
 
 const RECORDS: usize = 480;
 /// The first records are sent one at a time. Later records come from several threads, so they arrive during writes and
@@ -47,7 +47,7 @@ fn durable_record_is_written_then_flushed_then_acknowledged() -> Result<()> {
         }
         let trace = tracer.finish(&brokers.folder(0).join("trace"))?;
 
-        let files = [Segments::read(data)?, Segments::read_journals(data)?];
+        let files = [DataFiles::read(data)?, DataFiles::read_journals(data)?];
         let journaled = records.iter().filter(|record| files[1].find(&record.name).is_some());
         ensure!(journaled.count() > 0, "no record has used the redo journal");
         let mut early = 0;
@@ -101,7 +101,7 @@ impl Record {
     }
 
     /// A record is durable as soon as either its segment or the redo journal has it.
-    fn is_acknowledged_early(&self, trace: &Trace, files: &[Segments; 2]) -> Result<bool> {
+    fn is_acknowledged_early(&self, trace: &Trace, files: &[DataFiles; 2]) -> Result<bool> {
         let locations = files.iter().filter_map(|files| files.find(&self.name));
         let durable_at = locations
             .filter_map(|Location { inode, position }| {
