@@ -167,11 +167,12 @@ impl Leader {
     /// The LSN that a quorum has reached. With n voters, this is the (n/2 + 1)-th largest value. `own` is the leader's
     /// value, and `lsn_of` reads a follower's value.
     fn quorum_lsn(&self, own: Lsn, lsn_of: impl Fn(&Progress) -> Lsn) -> Lsn {
-        let mut ends: Vec<Lsn> = self.voting_followers().map(lsn_of).collect();
-        ends.push(own);
-        ends.sort_unstable_by(|left, right| right.cmp(left));
-        let place = if is_planted(Bug::MinorityCommits) { 0 } else { self.voter_count / 2 };
-        ends.get(place).copied().unwrap_or(Lsn(0))
+        let quorum = if is_planted(Bug::MinorityCommits) { 1 } else { self.voter_count / 2 + 1 };
+
+        // This runs for every acknowledgment. With at most seven voters, counting is cheaper than allocating and sorting.
+        let ends = || self.voting_followers().map(&lsn_of).chain([own]);
+        let has_quorum = |end: &Lsn| ends().filter(|other| other >= end).count() >= quorum;
+        ends().filter(has_quorum).max().unwrap_or(Lsn(0))
     }
 
     /// Advances `quorum_memory_end` and `committed` as far as a quorum allows. Returns true if `committed` advanced.

@@ -31,7 +31,11 @@ pub struct Writer {
 impl Writer {
     pub fn new(format: u8, tag: u8) -> Self {
         // Most bodies fit in 64 bytes, and so need only a single allocation.
-        let mut bytes = Vec::with_capacity(64);
+        Self::reusing(Vec::with_capacity(64), format, tag)
+    }
+    /// Like [`Self::new`], but overwrites an existing buffer.
+    pub fn reusing(mut bytes: Vec<u8>, format: u8, tag: u8) -> Self {
+        bytes.clear();
         bytes.extend_from_slice(&[0, 0, 0, 0, format, tag, 0, 0]);
         Self { bytes }
     }

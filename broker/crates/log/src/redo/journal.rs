@@ -151,6 +151,12 @@ impl RedoJournal {
         matches!(self.state, State::Open(_, Some(_)))
     }
 
+    /// Whether the write in flight has completed, and is waiting for its fsync.
+    #[inline]
+    pub fn is_flushing(&self) -> bool {
+        matches!(self.state, State::Open(_, Some(WriteInFlight { written_at: Some(_), .. })))
+    }
+
     /// The time from which the journal needs a turn even if no log has a fragment.
     #[inline]
     pub fn due_at(&self) -> Monotonic {

@@ -20,7 +20,7 @@ use super::bulk::BulkWindow;
 use super::disk_move::RunningMove;
 use super::lost_ranges::LostRanges;
 use super::pending::{PendingAck, PendingAcks};
-use super::replication::ReplicaContext;
+use super::replication::{ReplicaContext, SendBuffers};
 use super::stage_clock::StageClock;
 use super::waiting::{Awaited, Source, WaitingBatches};
 use crate::Cx;
@@ -92,6 +92,7 @@ pub struct Lane {
     pub(super) written_at_allowance: Option<u64>,
     /// Replication state. `None` for a single-replica lane.
     pub(super) replica_context: Option<Box<ReplicaContext>>,
+    pub(super) send_buffers: SendBuffers,
 }
 
 impl Lane {
@@ -116,6 +117,7 @@ impl Lane {
             disk_move: None,
             written_at_allowance: None,
             replica_context: None,
+            send_buffers: SendBuffers::default(),
         }
     }
 

@@ -82,11 +82,13 @@ impl ShardState {
             Some(Err(_)) => return,
             None => {}
         }
-        self.supervise_lanes(cx);
-        self.balance_leaders(cx);
-        self.heal(cx);
-        self.follow_pools(cx);
-        self.add_lanes_for_partitions(cx);
+        if self.is_leading_metadata() {
+            self.supervise_lanes(cx);
+            self.balance_leaders(cx);
+            self.heal(cx);
+            self.follow_pools(cx);
+            self.add_lanes_for_partitions(cx);
+        }
         while let Some(mut handler) = self.controller() {
             match handler.run_next_request(cx) {
                 Progress::Wait => break,

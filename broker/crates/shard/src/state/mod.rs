@@ -45,9 +45,10 @@ mod waiters;
 
 use corelog_api::transaction::CommitMessage;
 use corelog_api::{Caller, Callers, Request};
-use corelog_base::io::disk::{DiskDone, OpId};
+use corelog_base::io::connection::Conn;
+use corelog_base::io::disk::{DirectoryId, DiskDone, OpId};
 use corelog_coordinator::group::ConnectionId;
-use corelog_log::OpIds;
+use corelog_log::{OpIds, RedoJournal};
 use corelog_protocol::ids::ShardId;
 
 use self::placement::PlacementState;
@@ -82,6 +83,7 @@ use crate::step::event::Event;
 use crate::step::lifecycle::Lifecycle;
 use crate::step::message::ShardMessage;
 use crate::step::timers::{Tick, Timers};
+use crate::step::turns::Demand;
 use crate::wire::{Connections, Handshakes, Intake, Links, ReaderId, Receiver};
 use crate::{Cx, LaneIndex};
 
@@ -130,6 +132,14 @@ pub(crate) struct ShardState {
     controller: Option<Controller>,
     timers: Timers,
     turn_order: TurnOrder,
+}
+
+/// Whether an event may have given other components work. Of the 19 events that a replicated record causes, eight
+/// normally do not, and skipping `finish_step` makes those nearly free.
+#[derive(PartialEq, Eq)]
+enum Consequences {
+    None,
+    Possible,
 }
 
 impl ShardState {
@@ -258,11 +268,12 @@ impl ShardState {
     /// Handles one event, and everything that follows from it.
     #[inline]
     pub(crate) fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
-        self.on_event(cx, event);
-        self.finish_step(cx);
+        if self.on_event(cx, event) == Consequences::Possible {
+            self.finish_step(cx);
+        }
     }
 
-    fn on_event(&mut self, cx: &mut Cx<'_>, event: Event) {
+    fn on_event(&mut self, cx: &mut Cx<'_>, event: Event) -> Consequences {
         match event {
             Event::Start => self.on_start(cx),
             Event::Opened(accepted) => {
@@ -285,7 +296,7 @@ impl ShardState {
             }
             Event::DialRefused { dial } => self.on_dial_refused(cx, dial),
             Event::Received { conn, piece } => self.on_received(cx, conn, piece),
-            Event::Sent { conn } => self.connections.sessions_mut().on_sent(conn),
+            Event::Sent { conn } => return self.on_sent(cx, conn),
             Event::Progressed { conn } => self.connections.sessions_mut().on_progressed(conn),
             Event::PeerClosed { conn } => self.on_client_leaving(cx, conn),
             Event::Closed { conn } => self.on_closed(cx, conn),
@@ -293,7 +304,10 @@ impl ShardState {
                 self.intake.login(&mut self.connections).on_verified(cx, conn, verdict)
             }
             Event::Offloaded => self.on_offloaded(cx),
-            Event::Disk { op, done } => self.on_disk(cx, op, done),
+            Event::Disk { op, done } => match directory_of_journal(OpIds::owner(op)) {
+                Some(directory) => return self.on_journal_disk(cx, directory, done),
+                None => self.on_disk(cx, op, done),
+            },
             Event::Bucket { op, result } => self.on_bucket_result(cx, op, *result),
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
@@ -323,6 +337,38 @@ impl ShardState {
             Event::Woken => self.on_woken(cx),
             Event::Stop => self.on_stop(cx),
         }
+        Consequences::Possible
+    }
+
+    /// A completed send frees memory and space in its connection's queue. Usually nothing is waiting for either.
+    fn on_sent(&mut self, cx: &Cx<'_>, conn: Conn) -> Consequences {
+        self.connections.sessions_mut().on_sent(conn);
+
+        // A lane stays active for as long as it has entries that a link could not take.
+        let is_awaited = self.connections.sessions().demand() != Demand::None
+            || self.lanes.active().next().is_some()
+            || !self.intake.claims().is_empty()
+            || self.connections.pacing().has_work(cx)
+            || self.lifecycle.is_stopping();
+        if is_awaited { Consequences::Possible } else { Consequences::None }
+    }
+
+    fn on_journal_disk(
+        &mut self,
+        cx: &mut Cx<'_>,
+        directory: DirectoryId,
+        done: DiskDone,
+    ) -> Consequences {
+        if !self.lanes.on_journal_disk(cx, directory, done) {
+            tracing::error!(directory = directory.0, "the redo journal cannot be written");
+            self.fail_directory_everywhere(cx, directory);
+        }
+
+        // If the journal has only gone from its write to its fsync, no lane has changed.
+        match self.lanes.journals().get(directory).is_some_and(RedoJournal::is_flushing) {
+            true => Consequences::None,
+            false => Consequences::Possible,
+        }
     }
 
     fn on_disk(&mut self, cx: &mut Cx<'_>, op: OpId, done: DiskDone) {
@@ -331,13 +377,6 @@ impl ShardState {
         }
         if OpIds::owner(op) == REPLAY_OWNER {
             return self.on_replay_disk(cx, done);
-        }
-        if let Some(directory) = directory_of_journal(OpIds::owner(op)) {
-            if !self.lanes.on_journal_disk(cx, directory, done) {
-                tracing::error!(directory = directory.0, "the redo journal cannot be written");
-                self.fail_directory_everywhere(cx, directory);
-            }
-            return;
         }
         // A disk request's id identifies the lane whose log or vote file issued the request.
         if let Some(lane) = lane_of_vote(OpIds::owner(op)) {

@@ -30,5 +30,6 @@ pub(super) use context::ReplicaContext;
 pub(crate) use context::{Reopen, StoredVote, view_of};
 pub(crate) use incoming::{AppendOutcome, ReceivedEntries};
 pub(crate) use member::{EpochStart, lane_of_vote};
+pub(super) use sending::SendBuffers;
 pub(crate) use sending::{LeaderState, send_heartbeats};
 pub(crate) use vote_file::{VoteEvent, vote_folder};

@@ -25,6 +25,14 @@ pub(super) struct FollowerRead {
     epoch: Epoch,
 }
 
+/// The buffers of the last message, kept so that sending a message does not allocate.
+#[derive(Debug, Default)]
+pub(crate) struct SendBuffers {
+    control: Vec<u8>,
+    /// Empty between messages.
+    pieces: Vec<Piece>,
+}
+
 /// Whether a leader can continue leading.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
@@ -51,7 +59,7 @@ pub(super) fn peer_shard(cx: &Cx<'_>, broker: BrokerId, lane: LaneId) -> Option<
 impl Lane {
     /// Sends a message to the lane's shard on broker `to`. Returns false if it could not be sent.
     pub fn send_message(
-        &self,
+        &mut self,
         cx: &mut Cx<'_>,
         links: &mut LinkSender<'_>,
         to: BrokerId,
@@ -60,8 +68,9 @@ impl Lane {
         payload: &[Piece],
     ) -> bool {
         let Some(shard) = peer_shard(cx, to, self.id) else { return false };
-        let control = message.encode(self.id, epoch);
-        links.send_lane_message(cx, to, shard, &control, payload)
+        let control = &mut self.send_buffers.control;
+        *control = message.encode_reusing(std::mem::take(control), self.id, epoch);
+        links.send_lane_message(cx, to, shard, control, payload)
     }
 
     /// Whether any follower is missing entries that may be sent to it.
@@ -103,6 +112,7 @@ impl Lane {
 
         let shard = peer_shard(cx, to, self.id);
         if window == 0
+            || from >= self.log.sendable_end()
             || shard.is_none_or(|shard| !links.has_peer_room(to, shard))
             || self
                 .follower_reads()
@@ -116,10 +126,13 @@ impl Lane {
         }
 
         let bytes_max = window.min(REPLICATION_FRAME_BYTES) as u32;
-        let mut pieces = Vec::new();
-        match self.log.read_lane(&mut cx.io(), from, bytes_max, &mut pieces) {
+        match self.log.read_lane(&mut cx.io(), from, bytes_max, &mut self.send_buffers.pieces) {
             LaneRead::Ready { end, .. } => {
-                if self.send_entries(cx, links, to, from, end, pieces) {
+                let mut pieces = std::mem::take(&mut self.send_buffers.pieces);
+                let is_sent = self.send_entries(cx, links, to, from, end, &pieces);
+                pieces.clear();
+                self.send_buffers.pieces = pieces;
+                if is_sent {
                     return Next::Entries;
                 }
             }
@@ -199,7 +212,7 @@ impl Lane {
                 return LeaderState::Fit;
             }
             (Some((to, _, ExpectedRead::Entries)), LaneRead::Ready { end, .. }) => {
-                self.send_entries(cx, links, to, first, end, pieces);
+                self.send_entries(cx, links, to, first, end, &pieces);
                 return LeaderState::Fit;
             }
             _ => pieces.iter().for_each(|piece| cx.memory.release(piece.slot)),
@@ -252,7 +265,7 @@ impl Lane {
         to: BrokerId,
         first: Lsn,
         end: Lsn,
-        pieces: Vec<Piece>,
+        pieces: &[Piece],
     ) -> bool {
         let now = cx.now.monotonic;
         let context = self.replica_context.as_mut();
@@ -261,7 +274,7 @@ impl Lane {
         let is_sent = append.is_some_and(|(epoch, append)| {
             let may_linger = self.log.is_lingering(first);
             let message = LaneMessage::Append(Append { may_linger, ..append });
-            self.send_message(cx, links, to, epoch, &message, &pieces)
+            self.send_message(cx, links, to, epoch, &message, pieces)
         });
         let bytes: u32 = pieces.iter().map(|piece| piece.len).sum();
         pieces.iter().for_each(|piece| cx.memory.release(piece.slot));

@@ -99,7 +99,7 @@ fn stored(brokers: &Brokers) -> Result<Vec<String>> {
         .collect()
 }
 
-/// The contents of a broker's segment files.
+/// The contents of a broker's segments or redo journals.
 struct DataFiles(Vec<Segment>);
 
 struct Segment {
