@@ -57,7 +57,9 @@ impl Planted {
             Planted::FencedLeaderCounts | Planted::LateAck | Planted::TwoProposals => {
                 Config::new(2, 2)
             }
-            Planted::PromiseNotDurable | Planted::TruncatesEqual => Config::new(2, 2).crashes(1),
+            Planted::PromiseNotDurable | Planted::TruncatesEqual | Planted::LeaderCountsMemory => {
+                Config::new(2, 2).crashes(1)
+            }
             Planted::CommitOlderEpoch => Config::new(4, 2),
             Planted::GreatestLsn => Config::new(3, 3),
             Planted::HoleIsEnd | Planted::BeginsFromLess => Config::new(2, 2).rots(1),

@@ -80,7 +80,11 @@ pub(crate) fn commit(state: &mut State, config: &Config, epoch: u8) {
     if replica.promised != epoch && !below_promise {
         return;
     }
-    let own = if replica.before_truncation.is_some() { 0 } else { replica.log.durable() };
+    let own = match replica.before_truncation {
+        Some(_) => 0,
+        None if config.has(Planted::LeaderCountsMemory) => replica.log.len(),
+        None => replica.log.durable(),
+    };
     let members = match config.has(Planted::QuorumOfOldSize) {
         true => usize::from(config.replicas),
         false => state.replicas.iter().filter(|replica| replica.is_member(epoch)).count(),

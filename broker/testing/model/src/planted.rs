@@ -58,11 +58,13 @@ pub enum Planted {
     BeginsFromLess,
     /// An appointed leader begins its epoch although it has promised a higher one.
     BeginsBelowPromise,
+    /// A leader counts itself for an entry that it has not fsynced, instead of waiting for a second follower.
+    LeaderCountsMemory,
 }
 
 impl Planted {
     /// Every bug, in the order above.
-    pub const ALL: [Planted; 26] = [
+    pub const ALL: [Planted; 27] = [
         Planted::AckBeforeMatch,
         Planted::PromiseNotDurable,
         Planted::FencedLeaderCounts,
@@ -89,5 +91,6 @@ impl Planted {
         Planted::LeaderResumes,
         Planted::BeginsFromLess,
         Planted::BeginsBelowPromise,
+        Planted::LeaderCountsMemory,
     ];
 }

@@ -7,7 +7,7 @@ use crate::authority;
 use crate::config::Config;
 use crate::log::{Log, Slot};
 use crate::model::Lane;
-use crate::state::{Replica, State, Violation};
+use crate::state::{Replica, Role, State, Violation};
 
 /// Returns the invariants, and the examples that are possible within these bounds.
 pub fn all(config: &Config) -> Vec<Property<Lane>> {
@@ -41,6 +41,12 @@ pub fn all(config: &Config) -> Vec<Property<Lane>> {
         all.push(Property::sometimes("leaders of two epochs commit", |_, state| {
             committing_epochs(state) > 1
         }));
+    }
+    if config.crashes > 0 && config.epochs > 1 && config.changes == 0 {
+        all.push(Property::sometimes(
+            "a leader returns without an entry that it has committed",
+            |_, state| has_leader_lost_committed_entry(state),
+        ));
     }
     if config.lazy_truncation {
         all.push(Property::sometimes("a truncation is under way", |_, state: &State| {
@@ -95,6 +101,17 @@ fn can_be_read(state: &State) -> bool {
                 .any(|replica| !replica.has_lost_disk && replica.log.at(lsn) == copy)
         })
     })
+}
+
+/// Whether the first leader has committed an entry with its followers' fsyncs alone, and has then lost it in a crash.
+/// Replica 0 leads epoch 1.
+fn has_leader_lost_committed_entry(state: &State) -> bool {
+    let end = state.committed_end();
+    let first_leader = &state.replicas[0];
+    end > 1
+        && state.epoch == 1
+        && first_leader.role == Role::Waiting
+        && first_leader.log.len() < end
 }
 
 fn committing_epochs(state: &State) -> usize {

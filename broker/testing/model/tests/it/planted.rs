@@ -53,4 +53,5 @@ found! {
     a_leader_that_leads_on_after_a_restart: LeaderResumes,
     a_leader_that_begins_from_less_than_it_was_named_for: BeginsFromLess,
     a_leader_that_begins_below_its_promise: BeginsBelowPromise,
+    a_leader_that_counts_itself_before_its_fsync: LeaderCountsMemory,
 }
