@@ -207,6 +207,27 @@ groups:
         annotations:
           summary: "A broker drops log lines. Run `corelog cluster status` for the next step."
           runbook: operating/findings.md#log_lines_dropped
+      - alert: CorelogBrokerFlapping
+        expr: max by (job) (corelog_health_findings{condition="broker_flapping"}) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A broker fails repeatedly. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#broker_flapping
+      - alert: CorelogBrokerSlow
+        expr: max by (job) (corelog_health_findings{condition="broker_slow"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A broker is much slower than the others. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#broker_slow
+      - alert: CorelogDetectTooShort
+        expr: max by (job) (corelog_health_findings{condition="detect_too_short"}) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The failure timeout is too short for the distance between brokers. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#detect_too_short
       - alert: CorelogDiskThrottled
         expr: max by (job) (corelog_health_findings{condition="disk_throttled"}) > 0
         for: 5m

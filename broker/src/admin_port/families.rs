@@ -58,6 +58,8 @@ families! {
         HEALING_REPLICAS_LOST [] "Replicas that are considered lost and have not been rebuilt yet.";
         READY [] "Whether this broker is ready for clients.";
         PEER_REACHABLE [peer] "Whether this broker receives reports from a broker.";
+        PEER_SLOW [peer, cause] "1 if a broker is much slower than the others, by the likely cause: cpu, disk or network.";
+        PEER_FLAPPING [peer] "1 if a broker has failed repeatedly, and may not lead yet.";
         PEER_CLOCK_OFFSET_SECONDS [peer] "How far a broker's clock is ahead of this broker's clock.";
         TOPICS [] "Topics in the cluster.";
         STDERR_DROPPED_LINES_TOTAL [] "Log lines that were dropped because stderr was blocked or has failed.";

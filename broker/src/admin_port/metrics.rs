@@ -11,7 +11,7 @@ use corelog_driver::keys::Keyring;
 use corelog_driver::log_queue;
 use corelog_driver::monitor::{Results, shard_status};
 use corelog_health::Condition;
-use corelog_health::report::{BrokerReport, Disk};
+use corelog_health::report::{BrokerReport, Disk, SlowCause};
 
 use super::consumer_metrics::OwnConsumers;
 use super::exposition::Exposition;
@@ -74,6 +74,17 @@ fn write_health(page: &mut Exposition, results: &Results) {
     page.family(families::PEER_REACHABLE);
     for (id, broker) in &evaluator.brokers {
         page.sample(&[("peer", id)], u8::from(broker.current_report().is_some()));
+    }
+    page.family(families::PEER_SLOW);
+    for id in evaluator.brokers.keys() {
+        for cause in SlowCause::ALL {
+            let is_slow = evaluator.slow_cause(*id) == Some(cause);
+            page.sample(&[("peer", id), ("cause", &cause.name())], u8::from(is_slow));
+        }
+    }
+    page.family(families::PEER_FLAPPING);
+    for id in evaluator.brokers.keys() {
+        page.sample(&[("peer", id)], u8::from(evaluator.is_flapping(*id)));
     }
     page.family(families::PEER_CLOCK_OFFSET_SECONDS);
     for (id, broker) in evaluator.brokers.iter().filter(|(_, it)| it.current_report().is_some()) {

@@ -204,6 +204,8 @@ pub fn brokers(site: &Arc<Site>, viewer: &Viewer, _: NoQuery) -> Result<Vec<Brok
             state: match broker.current_report() {
                 None => "unreachable",
                 Some(_) if state.is_draining(id) => "draining",
+                Some(_) if results.evaluator.is_flapping(id) => "flapping",
+                Some(_) if results.evaluator.slow_cause(id).is_some() => "slow",
                 Some(_) => "up",
             },
             version: report.map(|report| report.activity.version.clone()),

@@ -72,6 +72,14 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("copy_bytes_in", "replication_received_bytes_total", "Bytes of entries received from leaders."),
     ("copy_bytes_out", "replication_sent_bytes_total", "Bytes of entries sent to followers."),
     ("peer_links_lost", "peer_links_lost_total", "Losses of established links to other brokers."),
+    ("cpu_delay_us", "cpu_delay_seconds", "How late the timers of the broker's slowest shard fire, averaged over \
+        10 s. Reported by shard 0 of a cluster."),
+    ("disk_delay_us", "disk_delay_seconds", "Time that the broker's slowest disk takes per durable write, averaged \
+        over 10 s. Reported by shard 0 of a cluster."),
+    ("network_delay_us", "network_delay_seconds", "Jitter of the broker's best link to another broker, averaged \
+        over 10 s. Reported by shard 0 of a cluster."),
+    ("round_trip_us", "round_trip_seconds", "Round-trip time to the farthest other broker. Reported by shard 0 of \
+        a cluster."),
     ("groups", "coordinated_groups", "Consumer groups that the shard coordinates."),
     ("group_commits", "group_commits_total", "Requests to commit offsets."),
     ("transactional_ids", "transactional_ids", "Transactional ids that the shard coordinates."),

@@ -12,6 +12,7 @@ mod clients;
 mod cluster;
 mod consume;
 mod context;
+mod degraded;
 mod diagnosis;
 mod failure;
 mod group;

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use clap::Args;
+use corelog::cluster::Finding;
 use corelog::{Admin, BrokerId, SlowOutcome, SlowRequest};
 use corelog_admin::Operation;
 use corelog_admin::causes::{
@@ -16,6 +17,7 @@ use serde_json::json;
 
 use crate::clients::account_table;
 use crate::context::Context;
+use crate::degraded::degraded_brokers;
 use crate::failure::{Exit, Failure, Result};
 use crate::output::{Output, table};
 use crate::status::micros;
@@ -50,16 +52,33 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
     let ranking = rank(&requests);
     requests.truncate(command.requests);
     let accounts = largest_accounts(context, output);
+    let degraded = context
+        .in_session(output, Failure::from, |session| Ok(degraded_brokers(&session.admin)))?;
 
     if output.json {
         let requests: Vec<_> = requests
             .iter()
             .map(|(broker, request)| ExplainedRequest::of(*broker, request))
             .collect();
+        let degraded = degraded.iter().map(|(broker, finding)| {
+            let Finding { condition, summary, advice, .. } = finding;
+            json!({ "broker": broker.0, "condition": condition, "summary": summary, "advice": advice })
+        });
         return output.json(&json!({
             "slowest_us": slowest_us, "over_us": over_us, "causes": ranking, "requests": requests,
-            "accounts": accounts,
+            "accounts": accounts, "degraded_brokers": Vec::from_iter(degraded),
         }));
+    }
+
+    // A slow broker comes first, because it may be what is behind any of the causes below.
+    for (_, Finding { summary, advice, .. }) in &degraded {
+        let options =
+            textwrap::Options::new(TEXT_WIDTH).word_splitter(textwrap::WordSplitter::NoHyphenation);
+        writeln!(
+            output,
+            "{}\n",
+            textwrap::fill(&format!("Warning: {summary}.\nCure: {advice}."), options)
+        )?;
     }
 
     // Also list the largest accounts. When an account has used up its share, the broker delays reading its requests,

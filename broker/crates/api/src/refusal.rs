@@ -5,6 +5,7 @@ use std::fmt;
 use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::ResourceKind;
+use corelog_protocol::ids::{BrokerId, Epoch};
 
 use crate::Reply;
 
@@ -32,6 +33,8 @@ pub enum Detail {
     /// A user or a role.
     Principal(ShortName),
     Pool(ShortName),
+    /// The leader that the refusing replica has heard from, and that leader's epoch.
+    Leader(BrokerId, Epoch),
 }
 
 /// The first bytes of a name from a client. It is stored inline, so that a refusal never allocates and stays `Copy`.
@@ -101,7 +104,7 @@ impl Refusal {
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.detail {
-            Detail::None | Detail::Denied(_) => {}
+            Detail::None | Detail::Denied(_) | Detail::Leader(..) => {}
             Detail::Config(name) => write!(f, "config {name:?}: ")?,
             Detail::Pool(name) => write!(f, "pool {name:?}: ")?,
             Detail::Topic(name) => write!(f, "topic {name:?}: ")?,

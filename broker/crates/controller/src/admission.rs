@@ -182,13 +182,61 @@ fn has_quorum_without(lane: &LaneRecord, id: BrokerId, cluster: LiveCluster<'_>)
 
     let has_caught_up = |replica: &&LaneReplica| {
         let broker = replica.broker;
-        let follows = progress
-            .follower(broker)
-            .is_some_and(|follower| follower.is_caught_up && follower.durable >= needed);
-        broker != id
-            && failover.brokers.is_reachable(broker, now)
-            && (follows || lane.leader_id() == Some(broker))
+        let has_entries = match progress.follower(broker) {
+            Some(replica) => replica.is_caught_up && replica.durable >= needed,
+            // A leader of release 0.5.0 does not report its own disk, but has fsynced all that it has acknowledged.
+            None => lane.leader_id() == Some(broker),
+        };
+        broker != id && failover.brokers.is_reachable(broker, now) && has_entries
     };
     previous.is_empty()
         && lane.replicas.iter().filter(has_caught_up).count() > lane.replicas.len() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use corelog_base::io::time::Monotonic;
+    use corelog_protocol::ids::{Lsn, Position};
+    use corelog_replica::{FollowerProgress, LaneProgress, LaneReport};
+
+    use super::*;
+    use crate::BrokerRecord;
+    use crate::boot::boot_command;
+    use crate::failover::Failover;
+    use crate::raft::Members;
+
+    /// Whether broker 3's disk may be retired, if broker 1 leads a log of 9 entries and has fsynced this many of them.
+    fn is_third_disk_unneeded(leader_durable: u64) -> bool {
+        let ids = [1, 2, 3].map(BrokerId);
+        let mut state = State::default();
+        for id in ids {
+            state.apply(&Command::BrokerRegister { record: BrokerRecord::for_test(id, 1) });
+        }
+        state.apply(&boot_command(&state.brokers().collect::<Vec<_>>(), 1, 3));
+        let (lane, epoch) = (state.lanes()[0].id, state.lanes()[0].epoch);
+        let position = Position::default();
+        state.apply(&Command::LaneLeader { lane, epoch, broker: ids[0], position });
+
+        let mut now = Monotonic(0) + Nanos::from_secs(100);
+        let mut failover = Failover::new(ids[0], Nanos::from_millis(500));
+        failover.reset(now, None);
+        _ = failover.tick(now, &state);
+        for _ in 0..3 {
+            now = now + Nanos::from_secs(1);
+            let followers = [(ids[0], leader_durable), (ids[1], 9)].map(|(broker, durable)| {
+                failover.brokers.on_contact(broker, now);
+                FollowerProgress { broker, durable: Lsn(durable), is_caught_up: true }
+            });
+            let progress = LaneProgress { lane, epoch, end: Lsn(9), followers: followers.into() };
+            failover.on_report(ids[0], LaneReport::Progress(progress), now);
+        }
+        let cluster = LiveCluster { failover: &failover, now, members: &Members::default() };
+        has_quorum_without(&state.lanes()[0], ids[2], cluster)
+    }
+
+    #[test]
+    fn disk_is_needed_until_the_leader_has_fsynced_what_the_followers_committed() {
+        assert!(!is_third_disk_unneeded(8));
+        assert!(is_third_disk_unneeded(9));
+    }
 }

@@ -112,7 +112,10 @@ impl<'a> LoadDistribution<'a> {
     /// Collects all loads. Returns `None` while a lane is being transferred or is about to be, or while a load is
     /// unknown.
     fn of(state: &'a State, failover: &Failover, now: Monotonic) -> Option<Self> {
-        if state.brokers().any(|broker| failover.brokers.should_not_lead(broker.id, now, state)) {
+        let is_handing_over = |id: BrokerId| {
+            failover.brokers.should_not_lead(id, now, state) || failover.brokers.is_unfit(id)
+        };
+        if state.brokers().any(|broker| is_handing_over(broker.id)) {
             return None;
         }
 

@@ -23,6 +23,8 @@ use super::lane::{LaneRecord, LaneReplica};
 
 /// How long an election waits for the preferred leader when another candidate is available.
 pub const PREFERRED_WAIT: Nanos = Nanos::from_millis(100);
+/// How long an election waits for the target of a transfer. The target is known to be up, but may be far away.
+const TARGET_WAIT: Nanos = Nanos::from_secs(1);
 
 /// All responses from one replica in this epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,8 +63,8 @@ impl Fence {
     }
 
     /// When to stop waiting for a better candidate. `None` if no candidate has been found yet.
-    pub fn preferred_wait_until(&self) -> Option<Monotonic> {
-        self.candidate_found_at.map(|found_at| found_at + PREFERRED_WAIT)
+    pub fn preferred_wait_until(&self, lane: &LaneRecord) -> Option<Monotonic> {
+        self.candidate_found_at.map(|found_at| found_at + wait_for_desired(lane))
     }
 
     /// Stores a replica's response. Responses for other epochs are ignored.
@@ -128,12 +130,12 @@ impl Fence {
     /// appoints the winner.
     ///
     /// The desired leader is the target of a transfer if there is one, and otherwise the preferred leader. It wins if
-    /// it qualifies within [`PREFERRED_WAIT`]. Otherwise the candidates are ranked by these criteria:
+    /// it qualifies in time, see [`PREFERRED_WAIT`]. Otherwise the candidates are ranked by these criteria:
     ///
     /// 1. not being in `failed_leaders`, which lists the replicas that were appointed before but never served (the most
     ///    recent one ranks last);
     /// 2. having the highest readable end;
-    /// 3. being on a broker that is not draining, according to `should_not_lead`.
+    /// 3. being on a broker that is neither draining nor unfit, according to `should_not_lead`.
     pub fn decide(
         &mut self,
         lane: &LaneRecord,
@@ -175,7 +177,7 @@ impl Fence {
             (None, Some(other)) => {
                 // Waiting is worthwhile only while a better candidate could still respond.
                 let found_at = *self.candidate_found_at.get_or_insert(now);
-                let is_over = now >= found_at + PREFERRED_WAIT;
+                let is_over = now >= found_at + wait_for_desired(lane);
                 let comes_first = |id: BrokerId| {
                     is_desired_first && id == lane.desired_leader()
                         || failure(id) < failure(other.0)
@@ -188,6 +190,10 @@ impl Fence {
         let (broker, position) = chosen?;
         Some(Command::LaneLeader { lane: lane.id, epoch: self.epoch, broker, position })
     }
+}
+
+fn wait_for_desired(lane: &LaneRecord) -> Nanos {
+    if lane.transfer.is_some() { TARGET_WAIT } else { PREFERRED_WAIT }
 }
 
 /// Replica sets that count in an election: the current one, and the previous one until the reassignment is complete.

@@ -30,6 +30,8 @@ pub struct BrokerHealth {
     /// The last time that a lane leader offered to hand over a lane because the leader's broker was draining or
     /// stopping.
     draining_since: BTreeMap<BrokerId, Monotonic>,
+    /// Brokers that are slow or flapping, or have a faulty clock or bucket access.
+    unfit: Vec<BrokerId>,
 }
 
 impl BrokerHealth {
@@ -41,6 +43,7 @@ impl BrokerHealth {
             unreachable_at: BTreeMap::new(),
             lag: MetadataLag::default(),
             draining_since: BTreeMap::new(),
+            unfit: Vec::new(),
         }
     }
 
@@ -66,6 +69,15 @@ impl BrokerHealth {
 
     pub(super) fn on_draining(&mut self, broker: BrokerId, now: Monotonic) {
         self.draining_since.insert(broker, now);
+    }
+
+    pub fn set_unfit(&mut self, brokers: &[BrokerId]) {
+        brokers.clone_into(&mut self.unfit);
+    }
+
+    /// True if the broker should lead only where no other broker can.
+    pub fn is_unfit(&self, broker: BrokerId) -> bool {
+        self.unfit.contains(&broker)
     }
 
     /// See [`MetadataLag::update`].

@@ -32,6 +32,8 @@ const TRANSFER_TIMEOUT: Nanos = Nanos::from_secs(2);
 const TRANSFER_RETRY_AFTER: Nanos = Nanos::from_secs(30);
 /// Backoff after a cancelled transfer when the leader's broker is draining.
 const DRAIN_RETRY_AFTER: Nanos = Nanos::from_millis(500);
+/// Backoff after a cancelled transfer when the leader's broker is unfit, for example slow.
+const UNFIT_RETRY_AFTER: Nanos = Nanos::from_secs(8);
 /// A reassignment is cancelled if an added replica is unreachable for this long. A restart takes less time than this.
 const REASSIGN_SILENCE_MAX: Nanos = Nanos::from_secs(30);
 /// How long a leader's offer of transfer candidates stays valid. Leaders repeat their offers about every 100 ms.
@@ -359,7 +361,7 @@ impl LaneSupervision {
         }
     }
 
-    /// Chooses a transfer target from the leader's offer. A draining broker transfers all its lanes concurrently,
+    /// Chooses a transfer target from the leader's offer. A draining or unfit broker transfers all its lanes concurrently,
     /// whereas any other broker is involved in only one transfer at a time.
     fn choose_transfer_target(
         &mut self,
@@ -367,7 +369,12 @@ impl LaneSupervision {
         inputs: &mut CheckInputs<'_>,
     ) -> Option<BrokerId> {
         let offer = self.reports.offer.take().filter(|offer| offer.from == leader)?;
-        let retry_after = if offer.is_draining { DRAIN_RETRY_AFTER } else { TRANSFER_RETRY_AFTER };
+        let is_unfit = inputs.brokers.is_unfit(leader.broker);
+        let retry_after = match (offer.is_draining, is_unfit) {
+            (true, _) => DRAIN_RETRY_AFTER,
+            (false, true) => UNFIT_RETRY_AFTER,
+            (false, false) => TRANSFER_RETRY_AFTER,
+        };
         let is_too_early =
             self.failures.transfer_at.is_some_and(|at| inputs.now < at + retry_after);
         if inputs.now >= offer.at + OFFER_VALID_FOR || is_too_early {
@@ -377,7 +384,7 @@ impl LaneSupervision {
             *to != leader.broker && inputs.could_lead(*to) && !inputs.should_not_lead(*to)
         };
         let to = offer.to.into_iter().find(may_lead)?;
-        if offer.is_draining {
+        if offer.is_draining || is_unfit {
             return Some(to);
         }
         let ends = [leader.broker, to];
@@ -410,7 +417,8 @@ impl LaneSupervision {
             return Check::wait(NEVER);
         };
         let could_lead = |broker| inputs.could_lead(broker);
-        let should_not_lead = |broker| inputs.should_not_lead(broker);
+        let should_not_lead =
+            |broker| inputs.should_not_lead(broker) || inputs.brokers.is_unfit(broker);
         let failed = &mut self.failures.leaders;
         if let Some(command) = fence.decide(lane, inputs.now, could_lead, should_not_lead, failed) {
             if let Command::LaneLeader { broker, .. } = command {
@@ -423,7 +431,7 @@ impl LaneSupervision {
 
         // Wait for the desired leader only until it would count as unreachable.
         let desired = inputs.brokers.unreachable_at(lane.desired_leader());
-        let wait_until = fence.preferred_wait_until().map_or(NEVER, |until| {
+        let wait_until = fence.preferred_wait_until(lane).map_or(NEVER, |until| {
             desired.filter(|at| *at > inputs.now).map_or(until, |at| at.min(until))
         });
 

@@ -36,6 +36,9 @@ conditions! {
     CertificateExpired: "certificate_expired", Critical;
     BrokerNotReady: "broker_not_ready", Degraded;
     BrokerUnreachable: "broker_unreachable", Degraded;
+    BrokerSlow: "broker_slow", Degraded;
+    BrokerFlapping: "broker_flapping", Degraded;
+    DetectTooShort: "detect_too_short", Degraded;
     QuorumAtRisk: "quorum_at_risk", Degraded;
     ReplicaMissing: "replica_missing", Degraded;
     HealingStopped: "healing_stopped", Degraded;

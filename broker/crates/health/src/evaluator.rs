@@ -16,11 +16,11 @@ use super::disk_quotas::{self, DiskQuotas};
 use super::evaluation::{Evaluation, Findings};
 use super::holds::Holds;
 use super::observation::ClusterFacts;
-use super::report::{BrokerReport, Fault, Membership, OutOfSync};
+use super::report::{BrokerReport, Fault, Membership, OutOfSync, SlowCause};
 use super::wording::AffectedTopics;
 use super::{
-    Condition, broker_rules, bucket_rules, cluster_rules, healing_rules, listener_rules,
-    pool_rules, share_rules,
+    Condition, broker_rules, bucket_rules, cluster_rules, degraded_rules, healing_rules,
+    listener_rules, pool_rules, share_rules,
 };
 
 /// A linked broker counts as unreachable if it sends no report for this long plus `cluster.detect_ms`.
@@ -91,6 +91,23 @@ impl Evaluator {
         Self { detect, ..Self::default() }
     }
 
+    /// Why this broker is slow, according to its own current report.
+    pub fn slow_cause(&self, broker: BrokerId) -> Option<SlowCause> {
+        let faults = &self.brokers.get(&broker)?.current_report()?.faults;
+        faults.iter().find_map(|fault| match fault {
+            Fault::BrokerSlow { cause, .. } => Some(*cause),
+            _ => None,
+        })
+    }
+
+    /// Whether any broker currently reports this one as flapping.
+    pub fn is_flapping(&self, broker: BrokerId) -> bool {
+        let reports = self.brokers.values().filter_map(KnownBroker::current_report);
+        let mut faults = reports.flat_map(|report| &report.faults);
+        faults
+            .any(|fault| matches!(fault, Fault::BrokerFlapping { broker: of, .. } if *of == broker))
+    }
+
     /// Runs one evaluation. `own` is this broker's report.
     pub fn evaluate(&mut self, facts: &ClusterFacts, own: BrokerReport) -> Vec<Change> {
         self.awake = self.awake + (facts.now.monotonic - self.evaluated_at).min(EVALUATION_MAX);
@@ -112,6 +129,7 @@ impl Evaluator {
         };
         self.disk_quotas = Arc::new(disk_quotas::apply(&mut evaluation));
         cluster_rules::apply(&mut evaluation);
+        degraded_rules::apply(&mut evaluation);
         broker_rules::apply(&mut evaluation);
         self.bucket = bucket_rules::apply(&mut evaluation);
         healing_rules::apply(&mut evaluation);

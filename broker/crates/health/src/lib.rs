@@ -11,7 +11,7 @@
 //! is separate from the shards.
 //!
 //! The checks are in `cluster_rules` (brokers, quorums, replicas, clocks), `broker_rules` (disks, data, clients),
-//! `bucket_rules` and `share_rules` (accounts).
+//! `degraded_rules` (slow and flapping brokers), `bucket_rules` and `share_rules` (accounts).
 
 #![forbid(unsafe_code)]
 
@@ -23,6 +23,7 @@ mod bucket_rules;
 pub mod busy_lanes;
 mod cluster_rules;
 mod condition;
+mod degraded_rules;
 pub mod disk_quotas;
 mod evaluation;
 mod evaluator;

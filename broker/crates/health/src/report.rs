@@ -252,6 +252,45 @@ pub enum Fault {
         directory: u16,
         iops: u32,
     },
+    /// The sender is much slower than the majority of the brokers. Both delays are means over ten seconds.
+    BrokerSlow {
+        cause: SlowCause,
+        delay_us: u64,
+        majority_delay_us: u64,
+    },
+    /// A broker has failed repeatedly, and may lead again after `wait_seconds` without a failure. The sender reports its
+    /// own stalls and slow phases, and the crashes and silences of other brokers.
+    BrokerFlapping {
+        broker: BrokerId,
+        failures: u32,
+        wait_seconds: u64,
+    },
+    /// The sender's `cluster.detect_ms` is too short for its distance to this broker.
+    DetectTooShort {
+        broker: BrokerId,
+        round_trip_ms: u64,
+        detect_ms: u64,
+    },
+}
+
+/// The likely reason why a broker is slow.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum SlowCause {
+    Cpu,
+    Disk,
+    Network,
+}
+
+impl SlowCause {
+    pub const ALL: [Self; 3] = [Self::Cpu, Self::Disk, Self::Network];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Cpu => "cpu",
+            Self::Disk => "disk",
+            Self::Network => "network",
+        }
+    }
 }
 
 /// Why the transactions of an account stay in a lane's table.
@@ -364,6 +403,11 @@ variants!(CrowdingCause {
     2 => CompactionLag,
     3 => Purge,
 });
+variants!(SlowCause {
+    1 => Cpu,
+    2 => Disk,
+    3 => Network,
+});
 variants!(Fault {
     1 => LogFailed { lane, directory },
     2 => LogFull { directory },
@@ -394,5 +438,8 @@ variants!(Fault {
     52 => TransactionsCrowd { lane, account, topic, cause },
     53 => ProducersOfAccountEvicted { lane, account },
     54 => QueueHoldsBack { name, topic, index, records },
+    60 => BrokerSlow { cause, delay_us, majority_delay_us },
+    61 => BrokerFlapping { broker, failures, wait_seconds },
+    62 => DetectTooShort { broker, round_trip_ms, detect_ms },
     80 => PoolForwarded { pool },
 });

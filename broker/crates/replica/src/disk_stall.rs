@@ -1,7 +1,7 @@
 //! Detects when a leader's disk makes no progress while a follower's disk does.
 //!
-//! A leader with a stalled disk still receives every acknowledgment, but cannot serve the new entries, because it must
-//! fsync them itself first. Time is counted in ticks, so that a pause of the whole process is not mistaken for a disk
+//! The followers keep committing entries during a short stall. But the leader holds those entries in memory, and its
+//! broker cannot apply metadata changes, so after a long stall another replica should lead. Time is counted in ticks, so that a pause of the whole process is not mistaken for a disk
 //! stall.
 
 use corelog_base::io::disk::OpId;
@@ -52,12 +52,10 @@ impl DiskStall {
         self.idle_ticks.on_tick(is_idle);
         self.durable = durable;
         self.awaited_request = awaited_request;
-        // Entries are sent when their write group is submitted to the disk, so a stalled disk also holds back the
-        // followers. A follower that has fsynced everything sent to it therefore counts as ahead.
+
+        // If appends are waiting for the disk, no follower can get ahead. It then suffices that one has everything.
         let waits_for_entries = |follower: &Progress| {
-            let has_more_to_send =
-                follower.sent < end || is_request_late && !follower.disk.is_full();
-            follower.durable >= durable && follower.durable == follower.sent && has_more_to_send
+            is_request_late && follower.durable == end && !follower.disk.is_full()
         };
         let is_ahead = |follower: &Progress| {
             !follower.is_probing() && (follower.durable > durable || waits_for_entries(follower))
@@ -91,11 +89,10 @@ mod tests {
     }
 
     #[test]
-    fn disk_is_stalled_only_if_a_follower_has_flushed_more_or_waits_for_entries() {
+    fn disk_is_stalled_only_if_a_follower_has_flushed_more() {
         let ticks = DISK_STALL_TICKS + 1;
         assert!(is_detected_after(ticks, &follower(6, 6), 5, 6), "the follower has more");
-        assert!(is_detected_after(ticks, &follower(5, 5), 5, 6), "the disk accepts no commit");
-        assert!(!is_detected_after(ticks - 1, &follower(5, 5), 5, 6), "too early");
+        assert!(!is_detected_after(ticks - 1, &follower(6, 6), 5, 6), "too early");
         assert!(!is_detected_after(ticks, &follower(6, 5), 5, 6), "both disks are stalled");
         assert!(!is_detected_after(ticks, &follower(5, 5), 5, 5), "nothing is written");
         assert!(!is_detected_after(ticks, &follower(5, 4), 5, 6), "the follower is behind");

@@ -79,7 +79,7 @@ impl Follower {
     }
 
     /// Whether every entry that was committed `FOLLOWER_READ_AGE_NS_MAX` ago is readable here. False if the leader is
-    /// silent or this disk lags behind.
+    /// silent or this replica lags behind.
     pub fn is_fresh(&self, now: Monotonic) -> bool {
         self.fresh_as_of
             .is_some_and(|arrived_at| now <= arrived_at + Nanos(FOLLOWER_READ_AGE_NS_MAX))

@@ -10,6 +10,8 @@ use corelog_base::limits::{
 };
 use corelog_protocol::ids::{BrokerId, Lsn};
 
+use super::catch_up::CatchUp;
+
 /// Progress of one follower.
 ///
 /// ```text
@@ -45,11 +47,7 @@ pub struct Progress {
     /// When the leader last announced itself to this follower. Also set when a follower whose disk is full confirms its
     /// position. The next announcement is due one retry interval after this time, or immediately if this is `None`.
     announced_at: Option<Monotonic>,
-    /// The time since which the follower has kept up, meaning that at each tick it had all entries from the previous
-    /// tick.
-    pub caught_up_since: Option<Monotonic>,
-    /// Whether, at the last tick, the follower had fsynced all entries from the previous tick.
-    pub is_durably_caught_up: bool,
+    pub(crate) catch_up: CatchUp,
 }
 
 /// Determines whether the leader sends entries to a follower. The states are the same as in other Raft implementations.
@@ -98,8 +96,7 @@ impl Progress {
             last_append: LastAppend { committed: Lsn(0), may_use_reserve: false, sent_at: now },
             last_contact: now,
             announced_at: None,
-            caught_up_since: None,
-            is_durably_caught_up: false,
+            catch_up: CatchUp::Behind,
         }
     }
 
@@ -125,7 +122,7 @@ impl Progress {
         self.in_flight.clear();
         self.last_append.may_use_reserve = false;
         self.announced_at = None;
-        self.caught_up_since = None;
+        self.catch_up = CatchUp::Behind;
     }
 
     /// Called when the follower needs entries that this leader cannot send. No entries are sent until the follower has
@@ -221,16 +218,9 @@ impl Progress {
         }
     }
 
-    /// Called on each tick to record whether the follower is keeping up. `target` is the end of the leader's log at the
-    /// previous tick. A follower that has been silent since `contact_since` does not count as keeping up.
-    pub fn update_caught_up(&mut self, target: Lsn, contact_since: Monotonic, now: Monotonic) {
-        let is_in_contact = !self.is_probing() && self.last_contact >= contact_since;
-        let has_entries = target > Lsn(0) && self.received.max(self.durable) >= target;
-        self.caught_up_since = match is_in_contact && has_entries {
-            true => self.caught_up_since.or(Some(now)),
-            false => None,
-        };
-        self.is_durably_caught_up = self.caught_up_since.is_some() && self.durable >= target;
+    /// Whether the follower was in contact at the last tick, and its lag was bounded.
+    pub fn is_caught_up(&self) -> bool {
+        self.catch_up.since().is_some()
     }
 }
 

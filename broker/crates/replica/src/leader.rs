@@ -8,6 +8,9 @@
 //! follower B  has fsynced entries 0 to 6   → 0 to 6 are committed, if entry 6 is from the leader's own epoch
 //! follower C  has fsynced entries 0 to 3
 //! ```
+//! The leader's disk has no special role. If both followers are ahead of it, they commit entries that the leader has only in
+//! memory (Ongaro's dissertation, section 10.2.1).
+//!
 //! `is_planted` marks deliberate bugs for the simulator to catch. It is always false in a real broker.
 //!
 //! A [`Leader`] sends nothing and reads no log. [`super::Replica`] (`member.rs`) feeds it acknowledgments and ticks,
@@ -22,6 +25,7 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
 
 use super::append_pause::AppendPause;
+use super::catch_up::{CatchUp, RecentEnds};
 use super::confirmation::Confirmation;
 use super::disk_stall::DiskStall;
 use super::follower_progress::Progress;
@@ -50,8 +54,9 @@ pub struct Leader {
     pub last_report: Option<(Monotonic, Vec<BrokerId>)>,
     appointed_at: Monotonic,
     last_tick: Monotonic,
-    /// End of the log at the last tick.
-    end_at_tick: Lsn,
+    recent_ends: RecentEnds,
+    /// Whether this leader's own disk keeps up with its log.
+    own_catch_up: CatchUp,
     disk_stall: DiskStall,
     /// Whether this leader's disk was rejecting records at the last tick.
     pub is_disk_full: bool,
@@ -86,7 +91,8 @@ impl Leader {
             last_report: None,
             appointed_at: now,
             last_tick: now,
-            end_at_tick: Lsn(0),
+            recent_ends: RecentEnds::default(),
+            own_catch_up: CatchUp::CaughtUp { since: now },
             disk_stall: DiskStall::default(),
             is_disk_full: false,
             append_pause: AppendPause::None,
@@ -285,21 +291,44 @@ impl Leader {
         self.disk_stall.is_detected
     }
 
-    /// Called on each tick to record which followers are keeping up. A follower keeps up if it has the entries that the
-    /// log had at the previous tick. A follower that has been silent since `contact_since` does not count as keeping
-    /// up. `end` is the current end of this leader's log.
-    pub fn update_caught_up(&mut self, end: Lsn, contact_since: Monotonic, now: Monotonic) {
+    /// Called on each tick to record which replicas are caught up. A follower that has been silent since `contact_since`
+    /// is not. `durable` and `end` refer to this leader's log.
+    pub fn update_caught_up(
+        &mut self,
+        durable: Lsn,
+        end: Lsn,
+        contact_since: Monotonic,
+        now: Monotonic,
+    ) {
         for follower in &mut self.followers {
-            follower.update_caught_up(self.end_at_tick, contact_since, now);
+            let is_in_contact = !follower.is_probing() && follower.last_contact >= contact_since;
+            let lag_ticks = self.recent_ends.lag_ticks(follower.durable).filter(|_| is_in_contact);
+            follower.catch_up.on_tick(lag_ticks, now);
         }
-        self.end_at_tick = end;
+        if self.recent_ends.is_complete() {
+            self.own_catch_up.on_tick(self.recent_ends.lag_ticks(durable), now);
+        }
+        self.recent_ends.on_tick(end);
         self.last_tick = now;
+    }
+
+    /// Whether this leader's own disk was caught up at the last tick.
+    pub fn is_own_disk_caught_up(&self) -> bool {
+        self.own_catch_up.since().is_some()
+    }
+
+    /// How many ticks this follower is behind, if it is caught up.
+    pub fn lag_ticks(&self, broker: BrokerId) -> Option<usize> {
+        let follower = self.followers.iter().find(|follower| follower.broker == broker)?;
+        // The newest end was recorded during this tick, so no follower can be expected to have it.
+        let lag_ticks = self.recent_ends.lag_ticks(follower.durable).unwrap_or(usize::MAX);
+        follower.is_caught_up().then_some(lag_ticks.saturating_sub(1))
     }
 
     /// Whether this follower has kept up for long enough (`TRANSFER_CAUGHT_UP_NS`) to take over leadership.
     pub fn is_ready_to_lead(&self, broker: BrokerId) -> bool {
         let follower = self.followers.iter().find(|follower| follower.broker == broker);
-        let since = follower.and_then(|follower| follower.caught_up_since);
+        let since = follower.and_then(|follower| follower.catch_up.since());
         since.is_some_and(|since| self.last_tick >= since + Nanos(TRANSFER_CAUGHT_UP_NS))
     }
 }

@@ -11,6 +11,7 @@
 
 mod action;
 mod append_pause;
+mod catch_up;
 mod confirmation;
 mod disk_stall;
 mod epoch_list;

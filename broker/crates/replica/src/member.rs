@@ -114,7 +114,7 @@ pub struct Replica {
     /// Whether the replica is about to pause for a move to another disk, in which case it also offers to transfer its
     /// leadership.
     is_switching_disk: bool,
-    /// Brokers that have a wrong clock or cannot access the bucket. They lead only if no other broker can.
+    /// Brokers that are slow or flapping, have a wrong clock, or cannot access the bucket. They lead only if no other broker can.
     unfit: Vec<BrokerId>,
     /// Number of the leadership transfer that was last reported as ready.
     transfer_reported: Option<u64>,
@@ -191,6 +191,16 @@ impl Replica {
         match &self.role {
             ReplicaRole::Following(follower) => Some(follower),
             _ => None,
+        }
+    }
+
+    /// The latest other leader that has announced itself, even if this replica has not stored its promise yet.
+    pub fn announced_leader(&self) -> Option<(BrokerId, Epoch)> {
+        match (&self.announced, &self.role) {
+            (Some(leader), _) | (None, ReplicaRole::Transitioning(NextRole::Follow(leader))) => {
+                Some((leader.from, leader.epoch))
+            }
+            (None, _) => self.follower().map(|follower| (follower.leader, follower.epoch)),
         }
     }
 

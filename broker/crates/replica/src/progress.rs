@@ -10,6 +10,7 @@ pub struct LaneProgress {
     pub epoch: Epoch,
     /// End of the leader's log.
     pub end: Lsn,
+    /// From release 0.6.0 on, the list includes the leader, whose own disk may be behind its log too.
     pub followers: Vec<FollowerProgress>,
 }
 
@@ -18,7 +19,7 @@ pub struct FollowerProgress {
     pub broker: BrokerId,
     /// The follower has fsynced every entry below this LSN, according to its last acknowledgment.
     pub durable: Lsn,
-    /// Whether, at the last tick, the follower had all entries from the previous tick.
+    /// Whether the follower is in contact, and less than a second behind.
     pub is_caught_up: bool,
 }
 

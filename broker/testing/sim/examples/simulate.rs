@@ -127,6 +127,10 @@ struct Options {
     /// One broker's clock is wrong by hours to a year, with and without restarts. No record may expire early.
     #[arg(long, conflicts_with = "month")]
     wrong_clocks: bool,
+    /// With --brokers: disks stall or slow down, leaders lose power while their disks are behind, and brokers crash
+    /// repeatedly. Brokers need about 10 s to recognize a slow one, so also try `--length-ms 30000`.
+    #[arg(long, requires = "brokers", conflicts_with = "healing")]
+    slow_brokers: bool,
     /// Gives half of the records their own deadline. With --planted: plants the bug that sends expired records.
     #[arg(long)]
     deadlines: bool,
@@ -185,6 +189,7 @@ impl Options {
         let plan = if self.seeks { plan.with_seeks() } else { plan };
         let plan = if self.pools { plan.with_pools() } else { plan };
         let plan = if self.wrong_clocks { plan.with_wrong_clocks() } else { plan };
+        let plan = if self.slow_brokers { plan.with_slow_brokers() } else { plan };
         let plan = if self.secure { plan.with_security() } else { plan };
         if self.kafka { plan.with_kafka() } else { plan }
     }
@@ -223,6 +228,7 @@ impl Options {
                     [&minimum, groups, queues, kafka, security, transactions, bucket, seeks]
                         .concat();
                 all.retain(|name| !self.wrong_clocks || *name != "fault wall clock jump");
+                all.extend(self.slow_brokers.then_some("leaders that lost acknowledged entries"));
                 all
             }
         }
@@ -465,6 +471,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
             if options.groups { " --groups" } else { "" },
             if options.queues { " --queues" } else { "" },
             if options.wrong_clocks { " --wrong-clocks" } else { "" },
+            if options.slow_brokers { " --slow-brokers" } else { "" },
             if options.kafka { " --kafka" } else { "" },
             if options.secure { " --secure" } else { "" },
             if options.deadlines { " --deadlines" } else { "" },

@@ -10,6 +10,7 @@ use corelog::cluster::{ClusterStatusReply, LaneStatus};
 use serde_json::json;
 
 use super::Cluster;
+use crate::degraded::degraded_brokers;
 use crate::failure::{Exit, Failure, Result};
 
 const POLL: Duration = Duration::from_millis(500);
@@ -18,7 +19,7 @@ impl Cluster<'_> {
     pub(super) fn await_safe_stop(&mut self, broker: BrokerId, patience: Duration) -> Result<()> {
         let deadline = Instant::now() + patience;
         let mut progress = self.output.progress();
-        loop {
+        let status = loop {
             let failure = match self.admin.cluster() {
                 Ok(status)
                     if status.broker(broker).is_none() && !status.voters.contains(&broker) =>
@@ -28,9 +29,9 @@ impl Cluster<'_> {
                         format!("broker {broker} does not exist"),
                     ));
                 }
-                Ok(status) => match objection(&status, broker) {
+                Ok(status) => match objection(&status, broker, &[]) {
                     Some(failure) => failure,
-                    None => break,
+                    None => break status,
                 },
                 Err(error) if error.may_retry() => error.into(),
                 Err(error) => return Err(error.into()),
@@ -40,16 +41,39 @@ impl Cluster<'_> {
             }
             progress.say(format!("waiting until broker {broker} can stop"));
             thread::sleep(POLL);
+        };
+        drop(progress);
+
+        // Waiting would not help against a slow broker, and the stop loses nothing. So this is only a warning.
+        let degraded = degraded_brokers(self.admin);
+        let ids: Vec<BrokerId> = degraded.iter().map(|(id, _)| *id).collect();
+        let depends_on: Vec<u32> = match objection(&status, broker, &ids) {
+            Some(_) => ids.iter().filter(|id| **id != broker).map(|id| id.0).collect(),
+            None => Vec::new(),
+        };
+        for (id, finding) in degraded.iter().filter(|(id, _)| depends_on.contains(&id.0)) {
+            self.output.warn(format!(
+                "without broker {broker}, acknowledgments would have to wait for broker {id}: {}",
+                finding.summary
+            ));
         }
 
-        drop(progress);
-        let result = json!({ "broker": broker.0, "is_safe": true });
-        self.output
-            .result(&result, |_| format!("broker {broker} can stop: no quorum depends on it"))
+        let result =
+            json!({ "broker": broker.0, "is_safe": true, "depends_on_degraded": depends_on });
+        let verdict = match depends_on.is_empty() {
+            true => "no quorum depends on it",
+            false => "every quorum survives, but latency will rise",
+        };
+        self.output.result(&result, |_| format!("broker {broker} can stop: {verdict}"))
     }
 }
 
-fn objection(status: &ClusterStatusReply, broker: BrokerId) -> Option<Failure> {
+/// Why `broker` must not stop, if the brokers in `excluded` are not counted towards any quorum.
+fn objection(
+    status: &ClusterStatusReply,
+    broker: BrokerId,
+    excluded: &[BrokerId],
+) -> Option<Failure> {
     let failure = |exit, what: String| {
         Failure::new(exit, what).fix("see the cluster with `corelog cluster status --all`")
     };
@@ -58,8 +82,10 @@ fn objection(status: &ClusterStatusReply, broker: BrokerId) -> Option<Failure> {
     }
 
     // A removed broker is not listed any more, but may still vote.
-    let is_alive =
-        |id| status.broker(id).map_or(id == broker, |listed| listed.is_alive == Some(true));
+    let is_alive = |id| {
+        let is_counted = id == broker || !excluded.contains(&id);
+        is_counted && status.broker(id).map_or(id == broker, |listed| listed.is_alive == Some(true))
+    };
     let voters = status.voters.iter().map(|voter| (*voter, is_alive(*voter)));
     if is_needed(broker, voters.collect()) {
         let what = format!("the metadata would lose its quorum without broker {broker}");

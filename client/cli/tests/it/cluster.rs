@@ -206,6 +206,29 @@ fn operator_shows_the_cluster_and_transfers_leadership() {
 }
 
 #[test]
+fn flapping_broker_is_named_and_stopping_another_one_gives_a_warning() {
+    let Some(mut host) = Host::start() else { return };
+    host.wait_until_settled();
+    for _ in 0..3 {
+        host.cluster.kill(2);
+        host.wait_for(|status| status["brokers"][2]["alive"] == false);
+        host.cluster.restart(2).expect("it starts");
+        let is_caught_up = |lane: &Value| all(&lane["replicas"], |it| it["caught_up"] == true);
+        host.wait_for(|status| {
+            status["brokers"][2]["alive"] == true && all(&status["lanes"], is_caught_up)
+        });
+    }
+    let status = host.wait_for(|status| status.to_string().contains("broker_flapping"));
+    assert_eq!(led_by(&status, 3), 0);
+
+    let ran = host.run(&["cluster", "safe-to-stop", "1"]);
+    assert_eq!(ran.code, Some(0), "{}", ran.stderr);
+    assert!(ran.stderr.contains("would have to wait for broker 3"), "{}", ran.stderr);
+    assert_eq!(host.run(&["cluster", "safe-to-stop", "3"]).stderr, "");
+    assert!(host.run(&["why-slow"]).stdout.contains("is flapping"));
+}
+
+#[test]
 fn dead_broker_is_replaced_without_a_command_once_healing_is_resumed() {
     let Some((directory, mut config)) = small_broker() else { return };
     config.cluster.detect_ms = 3_000;

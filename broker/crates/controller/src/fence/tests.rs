@@ -127,7 +127,7 @@ fn preferred_leader_is_awaited_while_reachable_and_for_a_limited_time() {
     let mut open = fence(&answers);
     assert_eq!(named_at(&mut open.clone(), &lane, START, |id| id.0 != 1), Some((2, at(2, 7))));
     assert_eq!(named_at(&mut open, &lane, START, |_| true), None);
-    assert_eq!(open.preferred_wait_until(), Some(START + PREFERRED_WAIT));
+    assert_eq!(open.preferred_wait_until(&lane), Some(START + PREFERRED_WAIT));
     // The preferred leader qualifies and is elected immediately, although broker 2 has more entries.
     let mut with_it = open.clone();
     with_it.on_answer(BrokerId(1), &answer(at(2, 6), at(2, 6)), START);

@@ -217,7 +217,8 @@ impl Healer {
         delay.min(Nanos(self.replace_after.0 / parts))
     }
 
-    fn on_disturbance(&mut self, now: Monotonic) {
+    /// Postpones rebalancing, which needs a cluster that has been steady for a while. Repairs are not affected.
+    pub fn on_disturbance(&mut self, now: Monotonic) {
         self.steady_at = self.steady_at.max(now + Nanos(self.replace_after.0 / 5));
     }
 

@@ -15,7 +15,7 @@ use corelog_protocol::message::{CleanupPolicy, HealingState, HealingStatus};
 use corelog_protocol::pool::Pool;
 
 use super::observation::{ClusterFacts, Follower, Observation};
-use super::report::{BrokerReport, Disk, Fault, Membership};
+use super::report::{BrokerReport, Disk, Fault, Membership, SlowCause};
 use super::{Evaluator, Reporter};
 use crate::activity::{Backlog, ShardTotals};
 
@@ -99,6 +99,33 @@ fn lost_link_is_found_in_the_next_evaluation_and_its_replicas_after_ten_seconds(
     rig.facts.linked.push(BrokerId(3));
     assert_eq!(rig.after(1), "");
     assert_eq!(rig.changes, 6);
+}
+
+#[test]
+fn slow_broker_is_named_with_its_cause_before_its_flapping() {
+    let mut rig = Rig::new(3, 3);
+    let flapping = Fault::BrokerFlapping { broker: BrokerId(3), failures: 2, wait_seconds: 15 };
+    rig.reports[1].faults = vec![flapping.clone()];
+    rig.reports[2].faults = vec![
+        flapping,
+        Fault::BrokerSlow { cause: SlowCause::Disk, delay_us: 180_000, majority_delay_us: 200 },
+    ];
+    assert_eq!(rig.after(1), "broker_slow broker_flapping");
+    let summary = &rig.evaluator.reply().findings[0].summary;
+    assert!(summary.starts_with("broker 3 "), "{summary}");
+    assert!(summary.contains("disk takes 180 ms per write, against 0.2 ms"), "{summary}");
+}
+
+#[test]
+fn advised_detect_ms_suits_the_longest_round_trip() {
+    let mut rig = Rig::new(3, 3);
+    for (report, round_trip_ms) in rig.reports[1..].iter_mut().zip([301, 180]) {
+        report.faults =
+            vec![Fault::DetectTooShort { broker: BrokerId(1), round_trip_ms, detect_ms: 500 }];
+    }
+    assert_eq!(rig.after(1), "detect_too_short");
+    let advice = &rig.evaluator.reply().findings[0].advice;
+    assert!(advice.contains("`cluster.detect_ms = 1600`"), "{advice}");
 }
 
 #[test]

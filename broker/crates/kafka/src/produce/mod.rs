@@ -44,11 +44,10 @@ const JOINS_FROM: i16 = 12;
 
 /// The error for a batch that follows a rejected batch from the same producer. Every client retries on this error and
 /// assumes that the batch was not stored.
-const BEHIND_REFUSED_BATCH: BatchRefusal = BatchRefusal {
-    error: KafkaError::NOT_ENOUGH_REPLICAS,
-    message: "an earlier batch of this producer was refused: send both again; nothing was appended",
-    records: Vec::new(),
-};
+const BEHIND_REFUSED_BATCH: BatchRefusal = BatchRefusal::new(
+    KafkaError::NOT_ENOUGH_REPLICAS,
+    "an earlier batch of this producer was refused: send both again; nothing was appended",
+);
 
 #[derive(Debug, Default)]
 pub struct Produces {
@@ -416,7 +415,7 @@ fn check_prefix(
     header: Option<&BatchHeader>,
     version: i16,
 ) -> Result<(), BatchRefusal> {
-    let refuse = |error, message| Err(BatchRefusal { error, message, records: Vec::new() });
+    let refuse = |error, message| Err(BatchRefusal::new(error, message));
     let length = i32::from_be_bytes([batch[8], batch[9], batch[10], batch[11]]);
     if batch[PREFIX_BYTES - 1] != BATCH_FORMAT {
         refuse(KafkaError::INVALID_RECORD, "only batches with the magic byte 2 are supported")

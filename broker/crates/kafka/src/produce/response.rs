@@ -1,9 +1,11 @@
 //! [`OpenProduce`]: collects the results of a request's batches into its response.
 
+use corelog_api::refusal::Detail;
 use corelog_api::{Refusal, Reply};
 use corelog_base::io::connection::ListenerName;
 use corelog_controller::view::View;
 use corelog_protocol::access::ResourceKind;
+use corelog_protocol::ids::{BrokerId, Epoch};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::stream::TopicName;
@@ -176,7 +178,7 @@ impl OpenProduce {
                 }
             }
             Ok(_) => {}
-            Err(BatchRefusal { error, message, records }) => {
+            Err(BatchRefusal { error, message, records, leader }) => {
                 let record_error = |index: u32| ProduceResponseBatchIndexAndErrorMessage {
                     batch_index: index.cast_signed(),
                     batch_index_error_message: Some(message.into()),
@@ -192,7 +194,7 @@ impl OpenProduce {
                     error => error,
                 };
                 if error == KafkaError::NOT_LEADER_OR_FOLLOWER {
-                    self.name_leader(&part, view);
+                    self.name_leader(&part, leader, view);
                 }
             }
         }
@@ -200,14 +202,17 @@ impl OpenProduce {
     }
 
     /// Tells a client that contacted the wrong node where the leader is, which saves it a Metadata request (KIP-951).
-    fn name_leader(&mut self, part: &Part, view: &View) {
-        let Some(leader) = view.leader_node(part.partition.lane) else { return };
+    fn name_leader(&mut self, part: &Part, announced: Option<(BrokerId, Epoch)>, view: &View) {
+        let lane = part.partition.lane;
+        let in_view = view.lane(lane).and_then(|lane| Some((lane.leader_id()?, lane.epoch)));
+        let latest = in_view.into_iter().chain(announced).max_by_key(|(_, epoch)| *epoch);
+        let Some((broker, epoch)) = latest else { return };
+        let Some(leader) = view.replica_node(lane, broker) else { return };
+        let Ok(leader_epoch) = i32::try_from(epoch.0) else { return };
+
         let (topic, partition) = part.position;
         self.response.responses[topic].partition_responses[partition].current_leader =
-            ProduceResponseLeaderIdAndEpoch {
-                leader_id: leader.id,
-                leader_epoch: view.kafka_leader_epoch(part.partition.lane),
-            };
+            ProduceResponseLeaderIdAndEpoch { leader_id: leader.id, leader_epoch };
         if self.response.node_endpoints.iter().all(|known| known.node_id != leader.id) {
             let leader = view.node_through(leader, self.listener);
             self.response.node_endpoints.push(ProduceResponseNodeEndpoint {
@@ -254,6 +259,14 @@ pub(super) struct BatchRefusal {
     pub message: &'static str,
     /// Indexes of the records that are at fault. Empty if the batch as a whole is at fault.
     pub records: Vec<u32>,
+    /// The leader that the refusing replica has heard from, which the view may not have yet.
+    pub leader: Option<(BrokerId, Epoch)>,
+}
+
+impl BatchRefusal {
+    pub const fn new(error: KafkaError, message: &'static str) -> Self {
+        Self { error, message, records: Vec::new(), leader: None }
+    }
 }
 
 impl From<Refusal> for BatchRefusal {
@@ -308,6 +321,10 @@ impl From<Refusal> for BatchRefusal {
             ErrorCode::UnknownTransactionalId => KafkaError::INVALID_PRODUCER_ID_MAPPING,
             _ => KafkaError::UNKNOWN_SERVER_ERROR,
         };
-        Self { error, message: refusal.message, records: Vec::new() }
+        let leader = match refusal.detail {
+            Detail::Leader(broker, epoch) => Some((broker, epoch)),
+            _ => None,
+        };
+        Self { leader, ..Self::new(error, refusal.message) }
     }
 }

@@ -142,19 +142,29 @@ impl ReplicaState {
         self.committed = self.committed.max(end);
     }
 
-    /// Returns the commit index. Every entry below this LSN is committed, and is durable on this replica.
+    /// Returns the commit index. Every entry below this LSN is durable on a quorum, and readable on this replica. The
+    /// quorum need not include this replica, which then serves the newest entries from memory.
     pub fn commit_index(&self, config: &LogConfig, tail: &Tail) -> Lsn {
-        if !config.replicated || is_planted(Bug::UncommittedServed) {
+        if !config.replicated {
             return tail.durable_end;
         }
-        self.committed.min(tail.durable_end)
+        if is_planted(Bug::UncommittedServed) {
+            return self.committed.min(tail.next_lsn).max(tail.durable_end);
+        }
+        self.committed.min(tail.next_lsn)
     }
 
-    /// Like [`Self::commit_index`], but returns `None` until all recovered entries are committed. Recovery applies
+    /// The end of the committed entries that are also durable on this replica. Only these entries may cause local data to
+    /// be deleted, because otherwise a crash could keep the deletion and lose the entry that explains it.
+    pub fn durable_commit_index(&self, config: &LogConfig, tail: &Tail) -> Lsn {
+        self.commit_index(config, tail).min(tail.durable_end)
+    }
+
+    /// Like [`Self::durable_commit_index`], but returns `None` until all recovered entries are committed. Recovery applies
     /// every log start entry that it finds, including uncommitted ones that may yet be truncated, so the cleaner must
     /// not delete anything before then.
     pub fn certain_end(&self, config: &LogConfig, tail: &Tail) -> Option<Lsn> {
-        Some(self.commit_index(config, tail)).filter(|end| *end >= self.recovered_end)
+        Some(self.durable_commit_index(config, tail)).filter(|end| *end >= self.recovered_end)
     }
 
     /// Whether the decisions in the latest lane checkpoint are final.

@@ -146,6 +146,9 @@ pub struct LogConfig {
     pub records_per_entry_max: u32,
     /// Maximum number of write groups being written or fsynced: 1 to `WRITE_GROUPS_IN_FLIGHT_MAX`.
     pub write_groups_in_flight_max: usize,
+    /// Memory for the write groups that are not stored yet, in bytes. A leader whose disk is slower than its followers'
+    /// disks keeps accepting appends until this is used up.
+    pub write_backlog_bytes: usize,
     /// While n write groups are in flight, the open write group is written only once it has accumulated n times this
     /// many bytes.
     pub gather_bytes: usize,
@@ -220,6 +223,7 @@ impl LogConfig {
             body_bytes_max: 1 << 20,
             records_per_entry_max: 1 << 20,
             write_groups_in_flight_max: settings.commits_in_flight as usize,
+            write_backlog_bytes: 16 << 20,
             gather_bytes: GATHER_BYTES_DEFAULT,
             linger_bytes: WRITE_GROUP_LINGER_BYTES,
             linger: Nanos(WRITE_GROUP_LINGER_NS),
@@ -244,6 +248,7 @@ impl LogConfig {
     /// Copies from `other` the limits that a shard divides among its lanes.
     pub(crate) fn take_shares_of(&mut self, other: &Self) {
         self.write_groups_in_flight_max = other.write_groups_in_flight_max;
+        self.write_backlog_bytes = other.write_backlog_bytes;
         self.producers_max = other.producers_max;
         self.uncommitted_max = other.uncommitted_max;
         self.transaction_items_max = other.transaction_items_max;

@@ -152,18 +152,21 @@ impl World {
         for at in 0..COUNT {
             if at == leader || self.follows[at] && is_running(&self.rigs[at]) {
                 self.rigs[at].log.set_committed(end);
-                self.check_bounds(at);
+                self.check_bounds(at, end);
             }
         }
     }
 
-    /// Consumers see exactly the entries that are committed and durable here.
-    fn check_bounds(&mut self, at: usize) {
+    /// Consumers see exactly the entries that are committed and present here, whether or not they are durable here.
+    fn check_bounds(&mut self, at: usize, end: Lsn) {
         let log = &self.rigs[at].log;
+        // The log may have been told a higher commit index earlier.
+        let possible = end.min(log.next_lsn())..=Lsn(self.committed.len() as u64);
+        assert!(possible.contains(&log.commit_index()), "seed {}", self.seed);
         for partition in [P, Q] {
             let is_batch = |(lsn, bytes): &&(Lsn, Vec<u8>)| {
                 let header = EntryHeader::decode(bytes).unwrap();
-                *lsn < log.durable_end()
+                *lsn < log.commit_index()
                     && header.kind == EntryKind::Batch
                     && header.partition == partition
             };

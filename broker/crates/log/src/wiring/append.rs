@@ -95,7 +95,7 @@ impl Log {
     }
 
     /// Called when the shard has handled this pass's input. If the pending entries are due, adds them to `journal` or
-    /// writes their write group. Otherwise offers them to followers. `journal` is the redo journal of this shard in the
+    /// writes their write group. A leader also offers them to its followers. `journal` is the redo journal of this shard in the
     /// log's data directory, if there is one.
     pub fn on_turn(&mut self, io: &mut Io<'_>, mut journal: Option<&mut RedoJournal>) {
         if self.due() == Due::Fragment
@@ -107,7 +107,9 @@ impl Log {
             self.appender().write_write_group(io);
             journal.inspect(|journal| self.consider_attaching(journal));
         }
-        self.writer.extend_offer();
+        if self.is_offer_due() {
+            self.writer.extend_offer();
+        }
         self.advance(io);
     }
 
@@ -126,10 +128,17 @@ impl Log {
         match self.due() {
             Due::WriteGroup => true,
             Due::Fragment if !is_journal_writing => true,
-            Due::Fragment | Due::Nothing => {
-                self.common.failure.is_none() && self.writer.is_offer_due()
-            }
+            Due::Fragment | Due::Nothing => self.is_offer_due(),
         }
+    }
+
+    /// Whether the leader has new entries for its followers. They never wait for the leader's disk.
+    #[inline]
+    fn is_offer_due(&self) -> bool {
+        self.common.config.replicated
+            && self.replica.is_leading()
+            && self.common.failure.is_none()
+            && self.writer.is_offer_due()
     }
 
     /// If the next turn would make a small write, delays that write until this time, or until it is large.

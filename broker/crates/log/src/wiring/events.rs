@@ -110,6 +110,9 @@ impl Log {
         replica.advance_high_watermarks(partitions, end);
         self.tail.transactions.on_committed(end);
 
+        // The rest lets the cleaner delete data, so it also waits for this replica's own fsync.
+        let end = replica.durable_commit_index(&common.config, &self.tail);
+
         // Run a tick immediately if the commit has created work for the cleaner. That is the case for a new log start,
         // for a new local start, and for a lane checkpoint that a full disk is waiting for. The tick also appends any
         // further log starts that had to wait for this commit.
@@ -214,7 +217,7 @@ impl Log {
     pub(super) fn advance(&mut self, io: &mut Io<'_>) {
         if self.common.failure.is_none() && self.lifecycle.is_recovered() {
             self.writer.advance_linger(io.now.monotonic);
-            self.writer.submit_flushes(&mut self.common, io);
+            self.writer.submit_requests(&mut self.common, io);
             self.advance_detaching(io);
             if !self.lifecycle.is_closing() {
                 self.advance_segments(io);
@@ -231,20 +234,27 @@ impl Log {
             self.advance_tier(io);
         }
 
-        let is_ready = self.writer.has_room(&self.common.config);
+        self.announce_room();
+        if self.copy.is_some() {
+            self.advance_copy(io);
+        }
+        self.advance_stop(io);
+    }
+
+    /// Tells the shard if the appends that were rejected may be retried.
+    pub(super) fn announce_room(&mut self) {
+        if !self.refused.is_waiting() {
+            return;
+        }
+        let is_ready = self.appender().may_close_write_group();
         if self.refused.take_retry(&self.common, &self.segments, is_ready) {
             self.common.events.push_back(LogEvent::Room);
             // The rejected entries may have included the log's own log start entry, so run a tick now to retry that
             // entry.
             if self.retention.has_wanted() {
-                self.ticks.tick_before(io.now.monotonic);
+                self.ticks.tick_at_once();
             }
         }
-
-        if self.copy.is_some() {
-            self.advance_copy(io);
-        }
-        self.advance_stop(io);
     }
 
     /// Advances the work that stops once the log is closing.

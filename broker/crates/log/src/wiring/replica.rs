@@ -9,7 +9,8 @@
 //!   entries that this replica has lost and not yet copied again.
 //! - A follower copies entries from its leader ([`Log::append_copy`]). A leader appends new entries, after
 //!   [`Log::begin_epoch`].
-//! - An entry that is durable here is not yet committed. [`Log::set_committed`] sets the commit index.
+//! - Durable and committed are independent: an entry may be durable here and not yet committed, or committed by other
+//!   replicas and still only in memory here. [`Log::set_committed`] sets the commit index.
 //!
 //! The replica (`corelog_replica`) decides the epoch, the leader and the truncation point, following the rules in
 //! `broker/testing/model/README.md`.
@@ -29,6 +30,9 @@ impl Log {
         assert!(self.common.config.replicated);
         self.replica.on_committed(end);
         self.advance_committed();
+        if self.replica.is_leading() {
+            self.announce_room();
+        }
     }
 
     /// Starts collecting the partitions with newly committed entries, because a consumer is waiting for records on this
@@ -44,7 +48,7 @@ impl Log {
         self.replica.take_newly_committed()
     }
 
-    /// Returns the commit index. Every entry below this LSN is committed, and is durable on this replica.
+    /// Returns the commit index. Every entry below this LSN is durable on a quorum, and readable on this replica.
     pub fn commit_index(&self) -> Lsn {
         self.replica.commit_index(&self.common.config, &self.tail)
     }
@@ -137,7 +141,7 @@ impl Log {
     }
 
     /// Called when a client is waiting for the last entry to reach the followers' memory. The entry may then be sent at
-    /// the next turn, even if its write group stays open.
+    /// the next turn, even if its write group lingers.
     pub fn replicate_early(&mut self) {
         if let Some(open) = self.writer.open_mut() {
             open.request_offer();

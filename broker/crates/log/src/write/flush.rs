@@ -1,7 +1,7 @@
 //! The fsync rule: which write groups an fsync covers, and when the stored end may advance. This module knows nothing
 //! about slots or disks, so that its tests can prove the rule.
 //!
-//! A write group goes through `Writing → Written → Flushing → Stored`. An fsync of a file covers exactly those write
+//! A write group goes through `Queued → Writing → Written → Flushing → Stored`. An fsync of a file covers exactly those write
 //! groups in the file that were `Written` when the fsync was issued. Write groups complete in order: the stored end
 //! advances over a contiguous prefix, even when the segment rolls and two files are being fsynced.
 
@@ -21,6 +21,8 @@ const FLUSHES_IN_FLIGHT_MAX: usize = WRITE_GROUPS_IN_FLIGHT_MAX;
 /// Progress of a write group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
+    /// Closed, but waiting in memory because the disk has too many write groups in flight.
+    Queued,
     Writing,
     Written,
     /// Number of the fsync that covers the write group.
@@ -35,6 +37,8 @@ struct Flight {
     file: FileId,
     /// LSN after the last entry.
     end_lsn: Lsn,
+    /// Capacity of the write group's slot.
+    memory_bytes: usize,
     stage: Stage,
     journaled: Journaled,
     write_submitted_at: Monotonic,
@@ -97,31 +101,48 @@ impl Pipeline {
         self.flights.iter().find_map(|flight| flight.journaled.first_fragment)
     }
 
-    /// Called when a write group's write has been submitted.
-    pub fn on_write_submitted(
+    /// Number of write groups with entries from this LSN on.
+    pub fn len_from(&self, lsn: Lsn) -> usize {
+        self.flights.iter().rev().take_while(|flight| flight.end_lsn > lsn).count()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.flights.iter().map(|flight| flight.memory_bytes).sum()
+    }
+
+    /// Called when a write group has been closed.
+    pub fn push(
         &mut self,
         number: u64,
         file: FileId,
         end_lsn: Lsn,
+        memory_bytes: usize,
         journaled: Journaled,
-        at: Monotonic,
     ) {
-        assert!(self.flights.len() < WRITE_GROUPS_IN_FLIGHT_MAX);
         if let Some(last) = self.flights.back() {
             assert!(last.number < number);
             // The end LSNs are equal if the new write group has only local entries.
             assert!(last.end_lsn <= end_lsn);
         }
-        let write_done_at = Monotonic(0);
         self.flights.push_back(Flight {
             number,
             file,
             end_lsn,
-            stage: Stage::Writing,
+            memory_bytes,
+            stage: Stage::Queued,
             journaled,
-            write_submitted_at: at,
-            write_done_at,
+            write_submitted_at: Monotonic(0),
+            write_done_at: Monotonic(0),
         });
+    }
+
+    /// The number and file of the write group to write now, if any. Only the oldest `in_flight_max` may be written.
+    pub fn next_write(&mut self, in_flight_max: usize, now: Monotonic) -> Option<(u64, FileId)> {
+        let mut oldest = self.flights.iter_mut().take(in_flight_max);
+        let flight = oldest.find(|flight| flight.stage == Stage::Queued)?;
+        flight.stage = Stage::Writing;
+        flight.write_submitted_at = now;
+        Some((flight.number, flight.file))
     }
 
     pub fn on_write_done(&mut self, number: u64, at: Monotonic) {
@@ -195,7 +216,8 @@ mod tests {
     fn pipeline(write_groups: &[(u64, FileId)]) -> Pipeline {
         let mut pipeline = Pipeline::new();
         for (number, file) in write_groups {
-            pipeline.on_write_submitted(*number, *file, Lsn(10 * number), Journaled::default(), T);
+            pipeline.push(*number, *file, Lsn(10 * number), 4096, Journaled::default());
+            pipeline.next_write(WRITE_GROUPS_IN_FLIGHT_MAX, T);
         }
         pipeline
     }

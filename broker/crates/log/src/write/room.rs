@@ -36,7 +36,7 @@ impl Appender<'_> {
 
             let begun = self.writer.begun();
             if begun.is_some_and(|write_group| !write_group.has_room_for(bytes)) {
-                if !self.writer.has_room(&self.common.config) {
+                if !self.may_close_write_group() {
                     break;
                 }
                 self.write_write_group(io);
@@ -59,7 +59,7 @@ impl Appender<'_> {
 
             // The segment is full. Write its last write group first, and roll in the next iteration.
             if begun.is_some() {
-                if !self.writer.has_room(&self.common.config) {
+                if !self.may_close_write_group() {
                     break;
                 }
                 self.write_write_group(io);
@@ -68,8 +68,17 @@ impl Appender<'_> {
             }
         }
 
-        let has_room = self.writer.has_room(&self.common.config);
+        let has_room = self.may_close_write_group();
         Err(self.refused.refuse(self.common, self.segments, has_room, access))
+    }
+
+    /// Whether the open write group may be closed to make space for another entry.
+    pub fn may_close_write_group(&self) -> bool {
+        let config = &self.common.config;
+        let commit_index = || self.replica.commit_index(config, self.tail);
+        let has_followers = config.replicated && self.replica.is_leading();
+        self.writer.has_room(config)
+            || has_followers && self.writer.has_room_in_backlog(config, commit_index())
     }
 
     /// Bytes to keep free at the end of the active segment until the next segment is ready. The space is for log start

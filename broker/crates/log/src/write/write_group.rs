@@ -74,9 +74,8 @@ struct Offer {
     /// The value of `end` before the offer was last extended. A follower that keeps up reads its next entries from that
     /// position.
     previous_end: Boundary,
-    /// Whether the offer should be extended. Set when a client is waiting for an entry to reach the followers, and that
-    /// entry has not been offered yet.
-    is_due: bool,
+    /// Set when a client is waiting for an entry to reach the followers, so that the entry is offered even if it lingers.
+    is_requested: bool,
 }
 
 /// The point between two entries of a write group.
@@ -114,7 +113,7 @@ impl OpenWriteGroup {
             held_until: None,
             digest: Crc::new(),
             partition_ends,
-            offer: Offer { end: start, previous_end: start, is_due: false },
+            offer: Offer { end: start, previous_end: start, is_requested: false },
             journaled: start,
             first_fragment: None,
             bypasses_journal: false,
@@ -220,17 +219,21 @@ impl OpenWriteGroup {
 
     /// Called when a client is waiting for the followers to receive the last entry.
     pub fn request_offer(&mut self) {
-        self.offer.is_due = true;
+        self.offer.is_requested = true;
     }
 
+    /// Whether there are entries that should be offered now. Lingering entries wait, so that the followers get them in
+    /// fewer messages.
     pub fn is_offer_due(&self) -> bool {
-        self.offer.is_due
+        self.offer.end.position < self.len
+            && (self.linger_until.is_none() || self.offer.is_requested)
     }
 
-    /// Offers all entries so far to the followers, if a client is waiting for the followers to receive them.
+    /// Offers all entries so far to the followers.
     pub fn extend_offer(&mut self) {
-        if self.offer.is_due {
-            self.offer = Offer { end: self.end(), previous_end: self.offer.end, is_due: false };
+        if self.offer.end.position < self.len {
+            self.offer =
+                Offer { end: self.end(), previous_end: self.offer.end, is_requested: false };
         }
     }
 
@@ -275,7 +278,6 @@ impl OpenWriteGroup {
         self.first_fragment.get_or_insert(FirstFragment { position, at: now });
         self.linger_until = None;
         self.held_until = None;
-        self.request_offer();
         self.extend_offer();
 
         let end = self.end();

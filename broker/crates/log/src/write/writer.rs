@@ -5,7 +5,10 @@
 //! rather than a torn write. An idle lane writes a padding write group just for that purpose.
 //!
 //! The open write group lingers to accumulate more entries, as long as no client is waiting for the fsync. The group's
-//! entries can also be offered to followers before the group is written.
+//! entries are offered to followers before the group is written.
+//!
+//! A leader's followers can commit entries without the leader's disk. If that disk is slow, full write groups wait in the
+//! pipeline as a bounded backlog, so that appends continue at the followers' pace.
 //!
 //! If the log uses a redo journal, a few pending entries go to the journal as a fragment, and their write group stays
 //! open. They are durable once the journal write is, and stored once their write group has been written back to the
@@ -17,6 +20,7 @@ use corelog_base::invariant;
 use corelog_base::io::disk::{DiskRequest, FileId};
 use corelog_base::io::memory::{Memory, Piece, Slot};
 use corelog_base::io::time::Monotonic;
+use corelog_base::limits::WRITE_GROUP_BYTES_TARGET;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::{LaneId, Lsn};
@@ -35,7 +39,7 @@ use crate::store::segments::Segments;
 pub struct Writer {
     /// The write group that is accepting entries, and is not written yet.
     open: Option<OpenWriteGroup>,
-    /// The write groups that have been written but are not yet stored.
+    /// The write groups that are closed but not yet stored.
     pipeline: Pipeline,
     cache: TailCache,
     forecast: SizeForecast,
@@ -172,6 +176,21 @@ impl Writer {
         self.pipeline.len() < config.write_groups_in_flight_max
     }
 
+    /// Whether a leader may close another write group although its disk is behind. Write groups below `commit_index` then
+    /// count only against the memory for the backlog. Later ones still cause backpressure, so a backlog forms only if the
+    /// followers' disks are faster.
+    pub fn has_room_in_backlog(&self, config: &LogConfig, commit_index: Lsn) -> bool {
+        self.pipeline.len_from(commit_index) < config.write_groups_in_flight_max
+            && !self.is_backlog_full(config)
+    }
+
+    /// Whether there is no memory for both the open write group and the next one.
+    pub fn is_backlog_full(&self, config: &LogConfig) -> bool {
+        let open_bytes = self.open.as_ref().map_or(0, |group| group.capacity);
+        self.pipeline.memory_bytes() + open_bytes + WRITE_GROUP_BYTES_TARGET
+            > config.write_backlog_bytes
+    }
+
     /// Decides whether the pending entries should be made durable now, and how. They are due immediately if no write
     /// group is in flight, unless they may linger. Otherwise they are due only once enough bytes have accumulated. Write
     /// groups that are wholly in the journal do not count, because nobody waits for them.
@@ -254,7 +273,7 @@ impl Writer {
         }
     }
 
-    /// Writes the open write group to the active segment. [`Self::has_room`] must be true.
+    /// Closes the open write group, and writes it to the active segment as soon as the disk can take it.
     pub fn write(
         &mut self,
         common: &mut Common,
@@ -262,7 +281,6 @@ impl Writer {
         tail: &Tail,
         segments: &mut Segments,
     ) {
-        assert!(self.has_room(&common.config));
         let Some(group) = self.open.take() else { return };
         let Some(active) = segments.active_mut() else {
             unreachable!("a write group is in a segment")
@@ -285,8 +303,6 @@ impl Writer {
 
         let disk_bytes = group.disk_bytes();
         let file = active.file;
-        let position = group.position;
-        let slot = group.slot;
         active.position += disk_bytes as u64;
         invariant!(active.position <= active.file_bytes, "a write group stays inside its segment");
         active.write_groups += 1;
@@ -296,9 +312,9 @@ impl Writer {
         self.forecast.observe(group.len);
 
         let now = io.now.monotonic;
-        self.pipeline.on_write_submitted(group.number, file, tail.next_lsn, journaled, now);
+        self.pipeline.push(group.number, file, tail.next_lsn, group.capacity, journaled);
         self.cache.push(CachedWriteGroup {
-            slot,
+            slot: group.slot,
             capacity: group.capacity,
             len: group.len as u32,
             first_lsn: group.first_lsn,
@@ -309,11 +325,7 @@ impl Writer {
             written_at: now,
             is_stored: false,
         });
-
-        // The disk request takes one reference to the slot, and the cache keeps the other.
-        io.memory.retain(slot);
-        let request = DiskRequest::Write { file, position, slot, len: disk_bytes as u32 };
-        common.request(io, Purpose::WriteGroupWrite(group.number), request);
+        self.submit_requests(common, io);
     }
 
     /// Describes the pending entries as a fragment. [`Self::due`] must have returned [`Due::Fragment`].
@@ -381,8 +393,20 @@ impl Writer {
         self.pipeline.on_flush_done(flush);
     }
 
-    /// Issues the fsyncs that are due.
-    pub fn submit_flushes(&mut self, common: &mut Common, io: &mut Io<'_>) {
+    /// Issues the writes and fsyncs that are due.
+    pub fn submit_requests(&mut self, common: &mut Common, io: &mut Io<'_>) {
+        let in_flight_max = common.config.write_groups_in_flight_max;
+        while let Some((number, file)) = self.pipeline.next_write(in_flight_max, io.now.monotonic) {
+            let group = self.cache.get(number).expect("a write group is cached until it is stored");
+            let (slot, len) = (group.slot, blocks(group.len.into()));
+
+            // The disk request takes one reference to the slot, and the cache keeps the other.
+            io.memory.retain(slot);
+            let position = group.end_position - len;
+            let request = DiskRequest::Write { file, position, slot, len: len as u32 };
+            common.request(io, Purpose::WriteGroupWrite(number), request);
+        }
+
         while let Some((flush, file)) = self.pipeline.next_flush() {
             common.counters.flushes += 1;
             common.request(io, Purpose::WriteGroupFlush(flush), DiskRequest::Flush { file });

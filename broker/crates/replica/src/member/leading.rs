@@ -123,7 +123,7 @@ impl Replica {
                 follower.become_probing();
             }
         }
-        leader.update_caught_up(log.next_lsn(), contact_since, now);
+        leader.update_caught_up(durable, log.next_lsn(), contact_since, now);
 
         self.report_reassigned();
         self.advance_transfer(log, now);

@@ -19,7 +19,7 @@ impl Replica {
             leader.last_report = None;
             return;
         }
-        let keep_up = leader.followers.iter().filter(|follower| follower.caught_up_since.is_some());
+        let keep_up = leader.followers.iter().filter(|follower| follower.is_caught_up());
         let keep_up: Vec<BrokerId> = keep_up.map(|follower| follower.broker).collect();
         let is_old = |at: Monotonic| at + Nanos(PROGRESS_REPORT_NS) <= now;
         if leader.last_report.as_ref().is_some_and(|(at, known)| !is_old(*at) && *known == keep_up)
@@ -30,9 +30,14 @@ impl Replica {
         let follower = |progress: &crate::Progress| FollowerProgress {
             broker: progress.broker,
             durable: progress.durable,
-            is_caught_up: progress.caught_up_since.is_some(),
+            is_caught_up: progress.is_caught_up(),
         };
-        let followers = leader.followers.iter().map(follower).collect();
+        let own = FollowerProgress {
+            broker: self.me,
+            durable: log.durable_from(leader.committed),
+            is_caught_up: leader.is_own_disk_caught_up(),
+        };
+        let followers = leader.followers.iter().map(follower).chain([own]).collect();
         let (epoch, end) = (leader.epoch, log.next_lsn());
         let progress = LaneProgress { lane, epoch, end, followers };
         self.actions.push_back(Action::Report(LaneReport::Progress(progress)));

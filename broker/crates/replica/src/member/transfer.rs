@@ -77,7 +77,7 @@ impl Replica {
             leader.append_pause = AppendPause::None;
         }
         let epoch = leader.epoch;
-        let are_caught_up = self.target_replicas_meet(|follower| follower.is_durably_caught_up);
+        let are_caught_up = self.target_replicas_meet(Progress::is_caught_up);
         let transfer = self.transfer_in(epoch);
         match transfer.filter(|transfer| self.transfer_reported == Some(transfer.number)) {
             // The first report may have been lost. Appends stay paused until the outcome is known.
@@ -117,12 +117,14 @@ impl Replica {
                 .iter()
                 .any(|follower| follower.broker == to && follower.durable == end),
             false => {
+                // This leader stays in the set, and counts towards its quorum.
                 leader.append_pause.is_active()
+                    && log.readable_end().end == end
                     && self.target_replicas_meet(|follower| follower.durable == end)
             }
         };
         let is_reported = self.transfer_reported == Some(number);
-        if !is_reported && has_all && leader.committed == end && log.readable_end().end == end {
+        if !is_reported && has_all && leader.committed == end {
             self.transfer_reported = Some(number);
             let epoch = leader.epoch;
             self.report_ready(epoch, number);
@@ -155,11 +157,12 @@ impl Replica {
         if must_not_lead {
             // Followers with free disk space come first. Followers with a full disk qualify only if this broker is
             // draining.
-            candidates.retain(|id| is_follower(id, |follower| follower.caught_up_since.is_some()));
+            candidates.retain(|id| is_follower(id, Progress::is_caught_up));
             candidates.retain(|id| is_draining || has_room(id));
-            candidates.sort_by_key(|id| (!has_room(id), !is_fit(id)));
+            candidates.sort_by_key(|id| (!has_room(id), !is_fit(id), leader.lag_ticks(*id)));
         } else if !is_fit(&self.me) {
             candidates.retain(|id| leader.is_ready_to_lead(*id) && has_room(id) && is_fit(id));
+            candidates.sort_by_key(|id| leader.lag_ticks(*id));
         } else {
             // The first member is the preferred leader.
             candidates.truncate(1);

@@ -5,6 +5,7 @@ use corelog_protocol::ids::LaneId;
 use corelog_protocol::message::{COUNTERS_MAX, ShardCounters as WireCounters, StatusReply};
 
 use crate::Cx;
+use crate::cluster::degraded::DegradedBrokers;
 use crate::data::fetch::Fetches;
 use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
@@ -28,6 +29,7 @@ pub(crate) struct Counters<'a> {
     pub queues: &'a Queues,
     pub coordinators: &'a Coordinators,
     pub recorder: &'a Recorder,
+    pub degraded: &'a DegradedBrokers,
     pub driver: &'a [(&'static str, u64)],
 }
 
@@ -56,6 +58,7 @@ impl Counters<'_> {
         visit("producers_max", tables().map(|table| table.remembered_max as u64).sum());
         visit("producers_evicted", tables().map(|table| table.evicted).sum());
         visit("peer_links_up", self.links.links_up());
+        self.degraded.each_counter(&mut visit);
         visit("fetches_open", self.fetches.len() as u64);
         let usage = self.groups.usage();
         visit("group_topic_exists", self.groups.next_tick().is_some().into());

@@ -77,6 +77,11 @@ impl Controller {
             broker.is_alive = Some(failover.brokers.could_lead(broker.id, now));
         }
 
+        // A rebalance must not move replicas and leaderships onto a broker that is slow or flapping.
+        if !cx.fitness.unfit.is_empty() {
+            healer.on_disturbance(now);
+        }
+
         let own = own_record(cx.config);
         let cluster = Some(LiveCluster { failover, now, members });
         let observed = Observed { usage: &replication.usage, own: &own, cluster };

@@ -21,6 +21,7 @@
 //! election.
 
 mod bucket;
+pub mod degraded;
 mod first_start;
 mod handler;
 mod healing;

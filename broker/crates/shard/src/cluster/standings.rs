@@ -5,7 +5,7 @@
 //! - The broker's clock is confirmed if a majority of the clocks agree with it or are ahead of it. Only then does the
 //!   broker expire anything by age.
 //! - The broker is unfit if its clock is far from the majority's, or if it cannot use the bucket while another broker
-//!   can. An unfit broker offers its leaderships to fit brokers, and keeps those that no other broker can take.
+//!   can, or if it is slow or flapping (`degraded/`). An unfit broker offers its leaderships to fit brokers, and keeps those that no other broker can take.
 //!
 //! A delayed message makes its sender's clock appear to be behind. That can prevent a confirmation, but can never cause
 //! one.
@@ -69,6 +69,7 @@ pub(crate) struct Standings {
     check: Check,
     checked: Option<Result<(), BucketError>>,
     faulty_since: Option<Monotonic>,
+    is_degraded: bool,
     send_at: Monotonic,
 }
 
@@ -111,8 +112,8 @@ impl Standings {
         }
     }
 
-    /// Compares this broker with its peers.
-    pub fn on_tick(&mut self, cx: &Cx<'_>) -> Fitness {
+    /// Compares this broker with its peers. `is_degraded` means that this broker is slow or flapping.
+    pub fn on_tick(&mut self, cx: &Cx<'_>, is_degraded: bool) -> Fitness {
         if !are_exchanged(cx) {
             // The view says that the cluster is too old to exchange standings. An outdated view may still say so after
             // the cluster was upgraded, so the clock counts as confirmed only if the view has caught up.
@@ -121,6 +122,7 @@ impl Standings {
         let now = cx.now.monotonic;
         self.peers.retain(|broker, _| cx.view.broker(*broker).is_some());
         self.advance_check(cx);
+        self.is_degraded = is_degraded;
 
         let clocks = self.compare_clocks(cx);
         let is_faulty = clocks.is_own_wrong() || self.own_bucket_failure(now).is_some();
@@ -157,7 +159,7 @@ impl Standings {
     }
 
     fn is_unfit(&self, now: Monotonic) -> bool {
-        self.faulty_since.is_some_and(|since| now >= since + UNFIT_AFTER)
+        self.is_degraded || self.faulty_since.is_some_and(|since| now >= since + UNFIT_AFTER)
     }
 
     fn access(&self) -> Access {

@@ -193,6 +193,13 @@ impl Controller {
         !self.metadata.is_failed() && self.group.node().is_some_and(wants)
     }
 
+    /// Sets the brokers that should lead lanes only if no other broker can.
+    pub fn set_unfit(&mut self, brokers: &[BrokerId]) {
+        if let Some(supervisor) = &mut self.supervisor {
+            supervisor.failover.brokers.set_unfit(brokers);
+        }
+    }
+
     /// Called on each Raft tick.
     pub fn on_tick(&mut self) {
         self.ticks += 1;

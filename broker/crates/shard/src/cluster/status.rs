@@ -178,11 +178,12 @@ fn lane_status(lane: &LaneRecord, replication: Option<&ReplicationStatus>) -> La
     let replica = |replica: &LaneReplica| {
         let broker = replica.broker;
         let files = files(lane, replica, replication.map(|status| &status.usage));
-        if leader == Some(broker) {
+        let follower = progress.and_then(|progress| Some((progress, progress.follower(broker)?)));
+        // A leader is shown as behind only if its own disk does not keep up.
+        if leader == Some(broker) && follower.is_none_or(|(_, own)| own.is_caught_up) {
             let behind = is_serving.then_some(0);
             return ReplicaStatus { broker, behind, is_caught_up: is_serving, files };
         }
-        let follower = progress.and_then(|progress| Some((progress, progress.follower(broker)?)));
         ReplicaStatus {
             broker,
             behind: follower.map(|(progress, follower)| progress.lag(follower)),

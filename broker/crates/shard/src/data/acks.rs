@@ -124,8 +124,10 @@ impl ProduceHandler<'_> {
         }
         let lane = &mut self.lanes[lane];
         let mut stages = lane.stage_times(pending, cx.now.monotonic);
-        if pending.level == Durability::QuorumMemory {
-            // This level waits for the followers and not for the leader's disk, so count the disk time as part of the
+        let is_committed_by_followers =
+            (lane.log().durable_end()..lane.log().commit_index()).contains(&pending.lsn);
+        if pending.level == Durability::QuorumMemory || is_committed_by_followers {
+            // The batch has waited for the followers and not for the leader's disk, so count the disk time as part of the
             // quorum stage.
             let disk_ns = take(&mut stages.write_ns).saturating_add(take(&mut stages.flush_ns));
             stages.quorum_ns = stages.quorum_ns.saturating_add(disk_ns);

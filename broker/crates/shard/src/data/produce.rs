@@ -281,7 +281,7 @@ impl ProduceHandler<'_> {
         received_at: Monotonic,
     ) -> Result<(), NotAppended> {
         if self.lanes[lane].is_led_elsewhere() {
-            return Err(NotAppended::Refused(NOT_LEADER));
+            return Err(NotAppended::Refused(self.lanes[lane].redirect()));
         }
         let is_busy = self.lanes[lane].is_busy();
         let may_wait = is_busy || !self.lanes[lane].has_room_for_bulk();

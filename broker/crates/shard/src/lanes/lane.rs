@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use corelog_api::Refusal;
+use corelog_api::refusal::{Detail, NOT_LEADER};
 use corelog_base::account::Account;
 use corelog_base::io::jobs::JobId;
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -471,6 +473,14 @@ impl Lane {
         self.leader().is_some_and(Leader::is_disk_stalled)
     }
 
+    /// Whether this replica is the leader, its followers have committed the whole log, and further appends are waiting
+    /// for this replica's disk.
+    pub fn is_blocked_by_own_disk(&self) -> bool {
+        self.leader().is_some_and(|leader| leader.committed == self.log.next_lsn())
+            && self.log.durable_end() < self.log.next_lsn()
+            && self.log.awaited_request().is_some()
+    }
+
     pub fn leader_mut(&mut self) -> Option<&mut Leader> {
         self.replica_mut()?.leader_mut()
     }
@@ -483,6 +493,16 @@ impl Lane {
     /// Whether the lane has several replicas and this one is not serving as leader.
     pub fn is_led_elsewhere(&self) -> bool {
         self.replica_context.as_ref().is_some_and(|context| !context.is_serving())
+    }
+
+    /// The refusal for a batch that belongs on another broker. It names the leader that this replica knows, because a
+    /// broker with a slow disk applies the metadata about its successor late.
+    pub fn redirect(&self) -> Refusal {
+        let replica = self.replica_context.as_ref().and_then(|context| context.replica());
+        match replica.and_then(Replica::announced_leader) {
+            Some((leader, epoch)) => NOT_LEADER.about(Detail::Leader(leader, epoch)),
+            None => NOT_LEADER,
+        }
     }
 
     /// True if the lane has several replicas and this one refuses batches, either because it is not the leader or

@@ -7,6 +7,7 @@
 pub mod batch;
 mod bulk;
 mod cache_loan;
+mod disk_delays;
 pub mod disk_move;
 pub mod inspection;
 pub mod journals;
@@ -29,11 +30,12 @@ use std::ops::{Index, IndexMut};
 
 use corelog_base::invariant;
 use corelog_base::io::disk::{DirectoryId, DiskDone};
-use corelog_base::io::time::Monotonic;
+use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_log::{ColdSource, RedoJournal, WriteTimes};
 use corelog_protocol::ids::LaneId;
 
 use self::bulk::QuietProducers;
+use self::disk_delays::DiskDelays;
 use self::journals::{Journals, LaneLogs};
 pub(crate) use self::lane_set::LaneCursor;
 use self::lane_set::LaneSet;
@@ -42,6 +44,9 @@ use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::latency::RecentLatency;
 use crate::lanes::read_ahead_loan::ReadAheadLoan;
 use crate::{Cx, LaneIndex, ShardConfig};
+
+/// How long a disk may complete no write before a leader that has to refuse appends steps down.
+const STALL_WITH_FULL_BACKLOG: Nanos = Nanos::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
@@ -58,6 +63,7 @@ pub(crate) struct Lanes {
     /// completes.
     write_group_writes: RecentLatency,
     write_group_flushes: RecentLatency,
+    disk_delays: DiskDelays,
     cache_loan: CacheLoan,
     read_ahead_loan: ReadAheadLoan,
     journals: Journals,
@@ -257,7 +263,8 @@ impl Lanes {
     }
 
     /// Called when the disk has used up its IOPS budget until this time. Small writes wait, and grow in the meantime.
-    pub fn on_disk_paced(&mut self, directory: DirectoryId, until: Monotonic) {
+    pub fn on_disk_paced(&mut self, directory: DirectoryId, now: Monotonic, until: Monotonic) {
+        self.disk_delays.on_paced(directory, until - now);
         self.paced_until.insert(directory, until);
         if let Some(journal) = self.journals.get_mut(directory) {
             journal.hold(until);
@@ -296,10 +303,10 @@ impl Lanes {
     }
 
     /// Called when entries have become durable. Records how long their write and their fsync took.
-    pub fn record_write(
-        &mut self,
-        WriteTimes { submitted_at, written_at, durable_at }: WriteTimes,
-    ) {
+    pub fn record_write(&mut self, lane: LaneIndex, times: WriteTimes) {
+        self.disk_delays.on_write(self[lane].log.config().directory, times);
+
+        let WriteTimes { submitted_at, written_at, durable_at } = times;
         self.write_group_writes.record(durable_at, written_at - submitted_at);
         self.write_group_flushes.record(durable_at, durable_at - written_at);
     }
@@ -322,12 +329,29 @@ impl Lanes {
         are_closed
     }
 
+    /// Called on each replica tick.
+    pub fn tick_disk_delays(&mut self) {
+        let is_waiting = |lane: &Lane| {
+            lane.state == LaneState::Serving && lane.log.durable_end() < lane.log.next_lsn()
+        };
+        self.disk_delays.on_tick(|directory| {
+            let mut lanes = self.list.iter();
+            lanes.any(|lane| lane.log.config().directory == directory && is_waiting(lane))
+        });
+    }
+
+    /// See [`DiskDelays::take_sample`].
+    pub fn take_disk_delay(&mut self) -> Option<Nanos> {
+        self.disk_delays.take_sample()
+    }
+
     /// Whether this directory's disk is stalled. A local leader detects this when its own fsyncs stall while its
-    /// followers keep completing theirs.
+    /// followers keep completing theirs. The leader is less patient once its backlog is full, because producers then wait.
     pub fn is_directory_stalled(&self, directory: DirectoryId) -> bool {
+        let is_silent = self.disk_delays.stalled_for(directory) >= STALL_WITH_FULL_BACKLOG;
         self.iter()
             .filter(|lane| lane.log.config().directory == directory)
-            .any(Lane::is_disk_stalled)
+            .any(|lane| lane.is_disk_stalled() || is_silent && lane.is_blocked_by_own_disk())
     }
 
     /// Fails the logs of all lanes in this data directory, because its disk has failed.

@@ -122,7 +122,7 @@ impl ShardState {
         let is_metadata = self.lanes[lane].id() == LaneId::METADATA;
         match event {
             LogEvent::Durable { through, times } => {
-                self.lanes.record_write(times);
+                self.lanes.record_write(lane, times);
                 cx.counters.commits_led += u64::from(!self.lanes[lane].pending().is_empty());
                 self.lanes[lane].on_flushed(through, times.written_at, times.durable_at);
                 if is_metadata {

@@ -150,6 +150,7 @@ impl ShardState {
         if !self.lifecycle.begin_transfers(cx.now.monotonic) {
             return;
         }
+        self.announce_stop(cx);
         self.offer_transfers(cx);
         self.progress_controlled_shutdown(cx);
     }

@@ -179,6 +179,7 @@ impl ShardState {
     /// process, because two brokers that reject each other would otherwise dial in a tight loop.
     fn on_broker_started(&mut self, cx: &mut Cx<'_>, broker: BrokerId) {
         self.links.redial_now(cx, broker);
+        self.degraded.on_restarted(broker, cx.now.monotonic);
         self.on_former_process_ended(cx, broker);
     }
 

@@ -57,6 +57,7 @@ use self::waiters::each_waiter;
 use crate::admin::space::DiskSpace;
 use crate::admin::status::Counters;
 use crate::admin::unconfirmed::Unconfirmed;
+use crate::cluster::degraded::DegradedBrokers;
 use crate::cluster::standings::Standings;
 use crate::cluster::{Controller, ControllerHandler};
 use crate::data::assignment::Assignment;
@@ -79,6 +80,7 @@ use crate::lanes::replication::lane_of_vote;
 use crate::observe::health::HealthExchange;
 use crate::observe::recorder::Recorder;
 use crate::route::{FanOuts, Forwards, Relays};
+use crate::step::delays::DelaySampler;
 use crate::step::event::Event;
 use crate::step::lifecycle::Lifecycle;
 use crate::step::message::ShardMessage;
@@ -107,6 +109,9 @@ pub(crate) struct ShardState {
     health: HealthExchange,
     /// The brokers' reports on their clocks and bucket access. Used only on shard 0.
     standings: Standings,
+    /// Finds slow and flapping brokers. Used only on shard 0.
+    degraded: DegradedBrokers,
+    delay_sampler: DelaySampler,
     inventory: inventory::PartialInventory,
     inspector: Inspector,
     recorder: Recorder,
@@ -251,6 +256,7 @@ impl ShardState {
             partitions: &self.partitions,
             fetches: &self.fetches,
             recorder: &self.recorder,
+            degraded: &self.degraded,
         }
     }
 
@@ -314,7 +320,7 @@ impl ShardState {
             Event::DirectoriesAged { age } => cx.config.age = age,
             Event::DiskPaced { directory, until } => {
                 cx.counters.writes_paced += 1;
-                self.lanes.on_disk_paced(directory, until);
+                self.lanes.on_disk_paced(directory, cx.now.monotonic, until);
             }
             Event::JournalLost { directory } => self.lanes.on_journal_lost(cx, directory),
             Event::DirectoryLost { directory } => self.fail_directory_everywhere(cx, directory),
@@ -387,7 +393,9 @@ impl ShardState {
 
     fn on_woken(&mut self, cx: &mut Cx<'_>) {
         let now = cx.now.monotonic;
-        self.timers.on_woken();
+        if let Some(lateness) = self.timers.on_woken(now) {
+            self.delay_sampler.on_woken(lateness);
+        }
         each_waiter(|waiter| (waiter.on_woken)(self, cx));
 
         if self.timers.take_due(Tick::Metadata, now) {
@@ -449,6 +457,7 @@ impl ShardState {
             ShardMessage::Cut(address, message) => self.on_cut_message(cx, address, message),
             ShardMessage::BucketFailed => self.on_bucket_failed(cx),
             ShardMessage::Fitness(fitness) => self.on_fitness(cx, fitness),
+            ShardMessage::Delays(sample) => self.degraded.on_shard_sample(sample),
             ShardMessage::Propose(change) => self.on_change(cx, Caller::Broker, change),
             ShardMessage::View(view) => self.on_view(cx, view),
             ShardMessage::ViewApplied { version } => self.on_view_applied(cx, from, version),

@@ -77,6 +77,7 @@ impl Shard {
                 directory: cx.config.metadata_directory.0,
             });
         }
+        observation.faults.extend(state.degraded.faults(cx));
         if cx.view.access().disk_quotas().next().is_some() {
             observation.grown_partitions = state.grown_partitions(&observation.traffic);
         }

@@ -347,7 +347,9 @@ impl ShardState {
                 self.resolve_damage(cx, lane);
             }
         }
+        self.lanes.tick_disk_delays();
         self.step_down_on_stalled_disks(cx);
+        self.sample_delays(cx);
         self.unconfirmed.wake();
     }
 
@@ -366,11 +368,12 @@ impl ShardState {
     /// Steps down from all lanes on a stalled disk. If the disk has stalled for one lane, it has stalled for every lane
     /// in the same directory, including lanes that are not writing right now.
     fn step_down_on_stalled_disks(&mut self, cx: &mut Cx<'_>) {
-        if self.lanes.iter().all(|lane| !lane.is_disk_stalled()) {
+        if self.lanes.iter().all(|lane| !lane.is_disk_stalled() && !lane.is_blocked_by_own_disk()) {
             return;
         }
         for lane in self.lanes.indexes() {
             if self.lanes.is_directory_stalled(self.lanes[lane].log().config().directory) {
+                self.delay_sampler.on_disk_stalled();
                 self.with_replica(cx, lane, |replica, _, _| replica.on_disk_stalled());
             }
         }

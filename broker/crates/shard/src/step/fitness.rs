@@ -12,6 +12,7 @@ pub struct Fitness {
     /// Whether another broker's clock is over an hour behind, in which case the other broker stores timestamps that are
     /// too old.
     pub is_peer_far_behind: bool,
-    /// The brokers that are handing off their leaderships because their clock or their bucket access is faulty.
+    /// The brokers that should not lead, because they are slow, have failed repeatedly, or have a faulty clock or bucket
+    /// access. They lead only if no other broker can.
     pub unfit: Vec<BrokerId>,
 }

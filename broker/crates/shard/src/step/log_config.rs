@@ -74,6 +74,7 @@ pub(crate) fn log_config(
     let write_group_bytes = WRITE_GROUP_BYTES_TARGET.min(config.segment_bytes as usize);
     config.write_groups_in_flight_max =
         (share / write_group_bytes).clamp(1, config.write_groups_in_flight_max);
+    config.write_backlog_bytes = share;
     config.key_table_bytes = shard.working_bytes() / 16 / lanes as usize;
     config.retention_every = shard.retention_every;
     config.gather_bytes = shard.gather_bytes;

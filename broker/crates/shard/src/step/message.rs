@@ -17,6 +17,7 @@ use corelog_protocol::message::Watch;
 use corelog_remote_log::cut::{CutAddress, CutMessage};
 use corelog_replica::LaneReport;
 
+use super::delays::DelaySample;
 use super::fitness::Fitness;
 
 /// A message from one shard to another. Clients that connect to the right shard cause no such messages, except for
@@ -62,6 +63,8 @@ pub enum ShardMessage {
     BucketFailed,
     /// From shard 0: comparing this broker with the others has produced a new result.
     Fitness(Fitness),
+    /// The sender's delays in the last second, for shard 0.
+    Delays(DelaySample),
     /// To shard 0: a metadata change that needs no reply.
     Propose(Change),
     /// From shard 0: new metadata. Answered with `ViewApplied`.

@@ -5,6 +5,7 @@ pub mod admission;
 pub mod config;
 pub mod context;
 pub mod counters;
+pub mod delays;
 mod disk_quota;
 pub mod effect;
 pub mod event;

@@ -32,13 +32,19 @@ pub(crate) struct Timers {
     ticks: [Monotonic; 5],
     /// The deadline that was last reported to the driver.
     wake_at: Monotonic,
+    wake_requested_at: Monotonic,
     /// Whether `Effect::Turn` was emitted and its event has not arrived yet.
     is_turn_requested: bool,
 }
 
 impl Default for Timers {
     fn default() -> Self {
-        Self { ticks: [Monotonic::NEVER; 5], wake_at: Monotonic::NEVER, is_turn_requested: false }
+        Self {
+            ticks: [Monotonic::NEVER; 5],
+            wake_at: Monotonic::NEVER,
+            wake_requested_at: Monotonic(0),
+            is_turn_requested: false,
+        }
     }
 }
 
@@ -72,13 +78,16 @@ impl Timers {
     pub fn request_wake(&mut self, cx: &mut Cx<'_>, deadline: Monotonic) {
         let at = self.ticks.into_iter().fold(deadline, Monotonic::min);
         if at < self.wake_at {
-            self.wake_at = at;
+            (self.wake_at, self.wake_requested_at) = (at, cx.now.monotonic);
             cx.effects.push(Effect::Wake { at });
         }
     }
 
-    pub fn on_woken(&mut self) {
-        self.wake_at = Monotonic::NEVER;
+    /// Returns how late the shard was woken, if it had a deadline.
+    pub fn on_woken(&mut self, now: Monotonic) -> Option<Nanos> {
+        let wake_at = std::mem::replace(&mut self.wake_at, Monotonic::NEVER);
+        // A deadline may have been in the past when it was set.
+        (wake_at != Monotonic::NEVER).then(|| now - wake_at.max(self.wake_requested_at))
     }
 
     /// Asks the driver for a turn, unless one is already pending.

@@ -44,7 +44,7 @@ pub mod share_groups;
 pub mod transactions;
 pub mod work;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use answers::{AnswerCheck, Request};
 use commits::Commits;
@@ -89,6 +89,8 @@ pub struct Checks {
     pub reserve: reserve::ReserveCheck,
     pub access: access::AccessCheck,
     pub erasure: placement::ErasureCheck,
+    /// For each broker, the newest entry of each lane that it has acknowledged before its own disk had it.
+    acked_from_memory: Vec<BTreeMap<u32, (u64, disks::Id)>>,
     acks: u64,
     served: u64,
     compacted_served: u64,
@@ -114,6 +116,7 @@ impl Checks {
             reserve: reserve::ReserveCheck::default(),
             access: access::AccessCheck::default(),
             erasure: placement::ErasureCheck::default(),
+            acked_from_memory: vec![BTreeMap::new(); brokers],
             acks: 0,
             served: 0,
             compacted_served: 0,
@@ -216,6 +219,10 @@ impl Checks {
             return Err(Violation::new("I2", text));
         };
         if ack.level == Durability::QuorumDurable {
+            if self.disks.at(broker, lane, lsn) != Some(id) {
+                counts.one("acks before the leader's fsync");
+                self.acked_from_memory[broker].insert(lane, (lsn, id));
+            }
             return self.commits.demand(lane, lsn, id, &self.disks, &format!("{ack:?}"));
         }
         match self.disks.at(broker, lane, lsn) {
@@ -225,6 +232,12 @@ impl Checks {
                 Err(Violation::new("I2", text))
             }
         }
+    }
+
+    /// Called when a broker loses power. Returns whether it had acknowledged an entry that its disk has never fsynced.
+    pub fn take_unflushed_acks(&mut self, broker: usize) -> bool {
+        let acked = std::mem::take(&mut self.acked_from_memory[broker]);
+        acked.into_iter().any(|(lane, (lsn, id))| self.disks.at(broker, lane, lsn) != Some(id))
     }
 
     /// I3 and I10: fetches return only committed batches with valid checksums. `has` is whether the responding shard

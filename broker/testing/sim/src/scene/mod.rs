@@ -150,7 +150,10 @@ impl World {
             config.frame_bytes_max = 256 << 10;
             config.kafka_endpoint = Some(endpoint(0, NodeLayout::Brokers));
             (self.config)(&mut config);
-            let seed = 100 + u64::from(shard) + 1_000 * u64::from(config.broker.0 - 1);
+            // A restarted process must not repeat its random numbers, because they make object names unique.
+            let process =
+                u64::from(config.broker.0 - 1) + 1_000 * u64::from(self.starts.wrapping_sub(1));
+            let seed = 100 + u64::from(shard) + 1_000 * process;
             let mut memory = SimMemory::new(u64::from(shard));
             let receive = memory.allocate(RECEIVE_BYTES);
             self.nodes.push(Node {

@@ -134,6 +134,7 @@ const CLUSTER: &[&str] = &[
     "lane_rebuilds",
     "fault pause",
     "fault slow disk",
+    "acks before the leader's fsync",
     "disks that stand still at the end",
     "fault cut",
     "fault one-way cut",

@@ -9,6 +9,7 @@ mod growth;
 mod healing;
 mod lost_files;
 mod silence;
+mod slow_brokers;
 mod workload;
 
 use std::fmt;

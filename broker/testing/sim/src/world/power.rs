@@ -112,6 +112,9 @@ impl World {
         let checked =
             self.checks.on_durable_files(broker, files.map(|(_, bytes)| bytes.as_slice()));
         self.check(checked);
+        if self.checks.take_unflushed_acks(broker) && kept == 0 {
+            self.counts.one("leaders that lost acknowledged entries");
+        }
         if is_damaging {
             self.damage(&mut image);
         }

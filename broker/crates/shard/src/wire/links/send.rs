@@ -43,8 +43,12 @@ impl LinkSender<'_> {
     /// Sends this broker's health report to every broker that it has a link to.
     pub fn broadcast_health(&mut self, cx: &mut Cx<'_>, report: &[u8]) {
         for broker in self.links.brokers_up() {
-            self.send_peer(cx, broker, ShardId(0), FrameKind::PeerHealth, report, &[]);
+            self.send_health(cx, broker, report);
         }
+    }
+
+    pub fn send_health(&mut self, cx: &mut Cx<'_>, to: BrokerId, message: &[u8]) {
+        self.send_peer(cx, to, ShardId(0), FrameKind::PeerHealth, message, &[]);
     }
 
     /// Sends a client's request to shard 0 of the partition's leader. Like [`Self::send_peer`], returns false if there

@@ -59,7 +59,7 @@ fn answer(
 }
 
 /// Fetches from a broker as a reader that accepts any replica, without a long poll.
-fn read(
+pub(super) fn read(
     cluster: &mut Cluster,
     broker: usize,
     (partition, offset): (PartitionId, u64),
@@ -161,21 +161,12 @@ fn follower_does_not_report_an_offset_beyond_its_end_as_out_of_range() {
 }
 
 #[test]
-fn reader_ahead_of_the_leaders_flush_waits_instead_of_getting_out_of_range() {
+fn follower_serves_a_committed_record_that_its_own_disk_lacks() {
     let (mut cluster, partition) = begun();
     commit(&mut cluster, 0, partition, "first");
-    cluster.world(0).is_disk_held = true;
-    let writer = write(&mut cluster, 0, partition, "second");
-    cluster.pass(Nanos::from_millis(400));
-    assert_eq!(read(&mut cluster, 1, (partition, 1)), Ok(vec![1]), "two disks have it");
-    let reader = cluster.ask(0, &near(partition, 2, 5_000));
-    cluster.pass(Nanos::from_millis(400));
-    assert_eq!(answer(&mut cluster, 0, reader), None, "it is not beyond the end");
-    assert!(cluster.world(0).take(writer).is_empty());
-    cluster.world(0).release_disk();
-    commit(&mut cluster, 0, partition, "third");
-    let (fetched, found) = answer(&mut cluster, 0, reader).expect("woken");
-    assert_eq!((fetched.error, found), (None, vec![2]));
+    cluster.world(1).is_disk_held = true;
+    commit(&mut cluster, 0, partition, "second");
+    assert_eq!(read(&mut cluster, 1, (partition, 1)), Ok(vec![1]));
 }
 
 #[test]
@@ -237,14 +228,15 @@ fn follower_with_a_stalled_disk_stops_serving_until_caught_up() {
     let (mut cluster, partition) = begun();
     commit(&mut cluster, 0, partition, "first");
     cluster.world(2).is_disk_held = true;
-    for _ in 0..15 {
-        commit(&mut cluster, 0, partition, "more");
+    // The follower serves from memory at first, so these records must be more than it can hold.
+    for _ in 0..30 {
+        commit(&mut cluster, 0, partition, &"x".repeat(24 << 10));
     }
-    assert_eq!(read(&mut cluster, 2, (partition, 0)), Err(ErrorCode::NotLeader));
-    assert!(read(&mut cluster, 1, (partition, 0)).is_ok());
+    assert_eq!(read(&mut cluster, 2, (partition, 30)), Err(ErrorCode::NotLeader));
+    assert_eq!(read(&mut cluster, 1, (partition, 30)), Ok(vec![30]));
     cluster.world(2).release_disk();
     cluster.pass(Nanos::from_secs(3));
-    assert_eq!(read(&mut cluster, 2, (partition, 0)), Ok((0..16).collect()));
+    assert_eq!(read(&mut cluster, 2, (partition, 30)), Ok(vec![30]));
 }
 
 #[test]

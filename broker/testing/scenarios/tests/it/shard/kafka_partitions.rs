@@ -7,7 +7,7 @@ use corelog_kafka::message::*;
 use corelog_protocol::Durability;
 use corelog_protocol::message::CleanupPolicy;
 use corelog_sim::cluster::Cluster;
-use corelog_sim::scene::{Client, World, batch, produce, topic_create};
+use corelog_sim::scene::{Client, World, batch, kafka_produce, produce, topic_create};
 
 use super::timestamps::stamped;
 
@@ -190,6 +190,32 @@ fn only_the_current_leader_answers_whatever_epoch_the_client_knows() {
     assert_eq!(listed(&call_in(&mut cluster, 0, &latest(epoch), wait))[0].0, 6);
     let request = list_request("other", -1, &[(0, -1)]);
     assert_eq!(listed(&call_in(&mut cluster, 0, &request, wait))[0].0, 6);
+}
+
+#[test]
+fn former_leader_names_its_successor_before_its_disk_has_stored_the_metadata() {
+    let wait = Nanos::from_secs(3);
+    let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 1);
+    cluster.pass(wait);
+    let lane = cluster.create_topic("t", 1, None, wait).places[0].lane;
+    let request = kafka_produce("t", 0, &batch("x", 1));
+    let produce_to_first = |cluster: &mut Cluster| {
+        let client = ask(cluster.world(0), 0, &request, 12);
+        cluster.pass(wait);
+        let mut response = response::<ProduceRequest>(cluster.world(0), client, 12);
+        response.responses.remove(0).partition_responses.remove(0)
+    };
+
+    // The followers commit this batch. The leader steps down later, because its disk completes nothing.
+    cluster.world(0).is_disk_held = true;
+    assert_eq!(produce_to_first(&mut cluster).error_code.0, 0);
+    cluster.pass(wait);
+    let named = produce_to_first(&mut cluster).current_leader;
+
+    let current = cluster.shard(1).view();
+    assert_eq!(named.leader_id, current.leader_node(lane).unwrap().id);
+    assert_eq!(named.leader_epoch, current.kafka_leader_epoch(lane));
+    assert!(cluster.shard(0).view().kafka_leader_epoch(lane) < named.leader_epoch);
 }
 
 #[test]

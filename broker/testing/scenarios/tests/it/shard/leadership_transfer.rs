@@ -532,7 +532,7 @@ fn lane_is_reassigned_under_load_and_back_again() {
     }
     // Only the leader is up to date. Adding the new replica would stop commits until it has caught up.
     story.cluster.cut(at(leader), at(stays));
-    story.run_under_load(15);
+    story.run_under_load(45);
     let change = replace([leader, stays, joins]);
     let refused = story.ask(controller_leader, change.clone(), false);
     assert!(matches!(refused, Err(FailedPrecondition::Behind { .. })), "{refused:?}");

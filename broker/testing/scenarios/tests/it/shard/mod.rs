@@ -61,6 +61,7 @@ mod reserve;
 mod rights;
 mod share_groups;
 mod silence;
+mod slow_brokers;
 mod slow_clients;
 mod status;
 mod tail_cache;

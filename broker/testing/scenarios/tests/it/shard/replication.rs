@@ -17,17 +17,23 @@ use corelog_sim::cluster::{Cluster, number};
 
 use super::world::{Client, batch, batch_of, produce};
 
-const LANE: LaneId = LaneId(1);
+pub(super) const LANE: LaneId = LaneId(1);
 
 /// Starts three brokers with one lane each. Broker 0 leads lane 1. Returns a partition of that lane.
-fn begun() -> (Cluster, PartitionId) {
+pub(super) fn begun() -> (Cluster, PartitionId) {
     begun_with(SHARD_MEMORY_BYTES_DEFAULT)
 }
 
-fn begun_with(memory_bytes: usize) -> (Cluster, PartitionId) {
+pub(super) fn begun_with(memory_bytes: usize) -> (Cluster, PartitionId) {
+    begun_as(move |config| config.memory_bytes = memory_bytes)
+}
+
+pub(super) fn begun_as(
+    adjust: impl Fn(&mut corelog_shard::ShardConfig) + 'static,
+) -> (Cluster, PartitionId) {
     let mut cluster = Cluster::with(&[1, 1, 1], move |config| {
         config.log.lanes_per_shard = 1;
-        config.memory_bytes = memory_bytes;
+        adjust(config);
     });
     cluster.pass(Nanos::from_secs(3));
     assert_eq!(leader(&cluster, 1), Some(number(0)));
@@ -38,16 +44,21 @@ fn begun_with(memory_bytes: usize) -> (Cluster, PartitionId) {
 }
 
 /// Leader of lane 1 in the view of a broker.
-fn leader(cluster: &Cluster, seen_by: usize) -> Option<BrokerId> {
+pub(super) fn leader(cluster: &Cluster, seen_by: usize) -> Option<BrokerId> {
     let view = cluster.shard(seen_by).view();
     view.lane(LANE).and_then(|lane| lane.leader_id())
 }
 
-fn has(cluster: &Cluster, broker: usize) -> Position {
+pub(super) fn has(cluster: &Cluster, broker: usize) -> Position {
     cluster.shard(broker).lane_position(LANE).expect("a replica")
 }
 
-fn send(cluster: &mut Cluster, to: usize, partition: PartitionId, level: Durability) -> Client {
+pub(super) fn send(
+    cluster: &mut Cluster,
+    to: usize,
+    partition: PartitionId,
+    level: Durability,
+) -> Client {
     let client = cluster.world(to).client(0);
     let frame = produce(partition, level, 9, &batch("record", 3));
     cluster.world(to).send(client, &frame);
@@ -55,7 +66,7 @@ fn send(cluster: &mut Cluster, to: usize, partition: PartitionId, level: Durabil
     client
 }
 
-fn level_of(cluster: &mut Cluster, broker: usize, client: Client) -> Durability {
+pub(super) fn level_of(cluster: &mut Cluster, broker: usize, client: Client) -> Durability {
     cluster.world(broker).take_one(client).ack().level
 }
 
@@ -252,10 +263,9 @@ fn leader_with_a_stalled_disk_steps_down_and_leads_again_later() {
     cluster.pass(Nanos::from_secs(1));
     assert_eq!(level_of(&mut cluster, 0, first), Durability::QuorumDurable);
     cluster.world(0).is_disk_held = true;
-    let stuck = send(&mut cluster, 0, partition, Durability::QuorumDurable);
+    let during_stall = send(&mut cluster, 0, partition, Durability::QuorumDurable);
+    assert_eq!(level_of(&mut cluster, 0, during_stall), Durability::QuorumDurable);
     cluster.pass(Nanos::from_secs(5));
-    let error = cluster.world(0).take_one(stuck).error();
-    assert_eq!(error.code, ErrorCode::OutcomeUnknown, "the others have it: it is not lost");
     let heir = leader(&cluster, 1).expect("another leads");
     assert_ne!(heir, number(0));
     let heir = heir.0 as usize - 1;
