@@ -155,7 +155,8 @@ impl DegradedBrokers {
             std::mem::take(&mut self.shards);
         // A bad link affects the brokers at both ends. Only the one whose best link is bad is to blame.
         let jitter = self.peers.values_mut().filter_map(Peer::take_jitter).min();
-        let network = jitter.filter(|_| replicated_bytes < BULK_BYTES_MIN);
+        let network =
+            jitter.filter(|_| replicated_bytes < BULK_BYTES_MIN).map(|jitter| jitter.latest);
 
         let others: Vec<Delays> = self.peers.values().filter_map(Peer::delays).collect();
         let before = self.slowness.diagnosis();

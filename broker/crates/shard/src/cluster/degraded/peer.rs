@@ -1,12 +1,14 @@
 //! What this broker has observed of another one: its round trips, and its crashes and silences.
 
+use std::collections::VecDeque;
+
 use corelog_base::io::time::{Monotonic, Nanos};
 
 use super::failures::{Flapping, RecentFailures};
 use super::slowness::Delays;
 
-/// The distance to a broker is its shortest round trip over this many samples.
-const ROUND_TRIP_SAMPLES: usize = 10;
+/// A link is judged by this many samples, one per second.
+const LINK_SAMPLES: usize = 10;
 
 #[derive(Debug, Default)]
 pub struct Peer {
@@ -16,8 +18,24 @@ pub struct Peer {
     delays: Delays,
     /// The round trips since the last sample.
     round_trips: Vec<Nanos>,
-    /// The shortest round trip of each recent sample, oldest first.
-    shortest: Vec<Nanos>,
+    /// The recent samples, oldest first.
+    samples: VecDeque<LinkSample>,
+}
+
+/// A summary of the round trips of one second.
+#[derive(Clone, Copy, Debug)]
+struct LinkSample {
+    shortest: Nanos,
+    /// By how much the round trips exceeded the shortest one, on average. Packet loss and congestion show up here, but
+    /// distance does not.
+    jitter: Nanos,
+}
+
+/// A link's jitter. Links are ordered by their recent total, because a lossy link is fine in many single seconds.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Jitter {
+    recent_total: Nanos,
+    pub latest: Nanos,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -93,22 +111,44 @@ impl Peer {
         self.round_trips.push(time);
     }
 
-    /// Returns by how much the round trips since the last call exceeded the shortest of them, on average. Packet loss and
-    /// congestion show up in this jitter, but distance does not.
-    pub fn take_jitter(&mut self) -> Option<Nanos> {
+    /// Ends the current sample. Returns `None` if no probe was answered during it.
+    pub fn take_jitter(&mut self) -> Option<Jitter> {
         let round_trips = std::mem::take(&mut self.round_trips);
         let shortest = *round_trips.iter().min()?;
-        if self.shortest.len() == ROUND_TRIP_SAMPLES {
-            self.shortest.remove(0);
-        }
-        self.shortest.push(shortest);
+        let excess: u64 = round_trips.iter().map(|time| time.0 - shortest.0).sum();
+        let jitter = Nanos(excess / round_trips.len() as u64);
 
-        let total: u64 = round_trips.iter().map(|time| time.0 - shortest.0).sum();
-        Some(Nanos(total / round_trips.len() as u64))
+        if self.samples.len() == LINK_SAMPLES {
+            self.samples.pop_front();
+        }
+        self.samples.push_back(LinkSample { shortest, jitter });
+        let recent_total = Nanos(self.samples.iter().map(|sample| sample.jitter.0).sum());
+        Some(Jitter { recent_total, latest: jitter })
     }
 
     /// The round-trip time without queueing, once it has been measured for long enough.
     pub fn round_trip(&self) -> Option<Nanos> {
-        self.shortest.iter().copied().min().filter(|_| self.shortest.len() == ROUND_TRIP_SAMPLES)
+        let shortest = self.samples.iter().map(|sample| sample.shortest).min();
+        shortest.filter(|_| self.samples.len() == LINK_SAMPLES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn link_with_one_good_second_is_not_the_best_link() {
+        let jitter_after = |seconds: &[[u64; 2]]| {
+            let mut peer = Peer::default();
+            let jitters = seconds.iter().map(|round_trips_ms| {
+                round_trips_ms.iter().for_each(|ms| peer.on_round_trip(Nanos::from_millis(*ms)));
+                peer.take_jitter().unwrap()
+            });
+            Vec::from_iter(jitters).pop().unwrap()
+        };
+        let lossy = jitter_after(&[[1, 201], [1, 1]]);
+        let distant = jitter_after(&[[140, 142], [140, 142]]);
+        assert_eq!(lossy.min(distant).latest, Nanos::from_millis(1));
     }
 }

@@ -15,9 +15,8 @@ use corelog_health::report::SlowCause;
 const WINDOW: usize = 10;
 /// This many of the worst samples are ignored, so that a single stall does not make a broker slow.
 const OUTLIERS: usize = 3;
-/// A broker is slow if its delay is this many times the majority's, plus [`EXCESS_MIN`]. It recovers at half of both.
+/// A broker is slow if its delay is this many times the majority's, plus [`excess_min`]. It recovers at half of both.
 const FACTOR_MIN: u64 = 4;
-const EXCESS_MIN: Nanos = Nanos::from_millis(10);
 /// A disk delay of this length is a stall.
 const STALL_MIN: Nanos = Nanos::from_secs(1);
 
@@ -92,7 +91,7 @@ impl Slowness {
         let means = self.means();
         let exceeds = |delays: Delays, cause, divisor: u64| {
             let limit = |usual: Nanos| {
-                usual.0.saturating_mul(FACTOR_MIN).saturating_add(EXCESS_MIN.0) / divisor
+                usual.0.saturating_mul(FACTOR_MIN).saturating_add(excess_min(cause).0) / divisor
             };
             delays
                 .of(cause)
@@ -157,6 +156,14 @@ impl Slowness {
         delays.sort_unstable();
         let kept = delays.len().checked_sub(outliers).filter(|kept| *kept >= outliers.max(1))?;
         Some(Nanos(delays[..kept].iter().sum::<u64>() / kept as u64))
+    }
+}
+
+/// The floor is lower for the CPU, because a quorum cannot hide that delay, and each record meets it several times.
+const fn excess_min(cause: SlowCause) -> Nanos {
+    match cause {
+        SlowCause::Cpu => Nanos::from_millis(5),
+        SlowCause::Disk | SlowCause::Network => Nanos::from_millis(10),
     }
 }
 
