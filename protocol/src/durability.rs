@@ -13,7 +13,8 @@ pub enum Durability {
     None = 0,
     /// In the leader's memory.
     LeaderMemory = 1,
-    /// On the leader's disk: covered by a completed fsync.
+    /// On the leader's disk: covered by a completed fsync. If the followers are faster, the batch is acknowledged as
+    /// [`Self::QuorumDurable`] instead.
     LeaderDurable = 2,
     /// In the memory of a quorum.
     QuorumMemory = 3,

@@ -8,7 +8,7 @@
 //! One round is open at a time. Requests that arrive meanwhile share the next round.
 
 use corelog_base::invariant;
-use corelog_protocol::ids::{BrokerId, Epoch, Lsn};
+use corelog_protocol::ids::{BrokerId, Epoch};
 
 /// The round that a request waits for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,9 +29,6 @@ pub(crate) struct Confirmation {
 
 #[derive(Debug)]
 struct OpenRound {
-    /// The commit index when the round began. The round completes only once the leader has fsynced up to this index,
-    /// because readers see only entries that the leader has fsynced.
-    committed: Lsn,
     answered_by: Vec<BrokerId>,
 }
 
@@ -44,10 +41,10 @@ impl Confirmation {
     }
 
     /// Starts the next round if a request is waiting for it. Returns true if it started a round.
-    pub fn begin_if_wanted(&mut self, committed: Lsn) -> bool {
+    pub fn begin_if_wanted(&mut self) -> bool {
         let is_due = self.open.is_none() && self.wanted > self.completed;
         if is_due {
-            self.open = Some(OpenRound { committed, answered_by: Vec::new() });
+            self.open = Some(OpenRound { answered_by: Vec::new() });
         }
         is_due
     }
@@ -66,12 +63,10 @@ impl Confirmation {
         }
     }
 
-    /// Completes the open round if enough followers have responded, and the leader has fsynced the entries that were
-    /// committed when the round began. Returns true if it completed the round.
-    pub fn try_complete(&mut self, followers_needed: usize, durable: Lsn) -> bool {
-        let is_complete = |open: &mut OpenRound| {
-            open.answered_by.len() >= followers_needed && durable >= open.committed
-        };
+    /// Completes the open round if enough followers have responded. Returns true if it completed the round. No disk is
+    /// involved, because every committed entry is readable on the leader at once.
+    pub fn try_complete(&mut self, followers_needed: usize) -> bool {
+        let is_complete = |open: &mut OpenRound| open.answered_by.len() >= followers_needed;
         let is_completed = self.open.take_if(is_complete).is_some();
         self.completed += u64::from(is_completed);
         invariant!(self.completed <= self.wanted, "a round begins only for a request");
@@ -91,19 +86,18 @@ mod tests {
     fn request_during_a_round_waits_for_the_next_one_and_late_answers_do_not_count() {
         let mut confirmation = Confirmation::default();
         let first = confirmation.request();
-        assert!(confirmation.begin_if_wanted(Lsn(5)));
+        assert!(confirmation.begin_if_wanted());
         let second = confirmation.request();
         confirmation.on_answer(BrokerId(2), first);
-        assert!(!confirmation.try_complete(1, Lsn(4)), "the leader's own flush is missing");
-        assert!(confirmation.try_complete(1, Lsn(5)));
+        assert!(confirmation.try_complete(1));
         assert!(confirmation.is_complete(first) && !confirmation.is_complete(second));
 
-        assert!(confirmation.begin_if_wanted(Lsn(5)));
+        assert!(confirmation.begin_if_wanted());
         confirmation.on_answer(BrokerId(3), first);
-        assert!(!confirmation.try_complete(1, Lsn(5)));
+        assert!(!confirmation.try_complete(1));
         confirmation.on_answer(BrokerId(3), second);
         confirmation.on_answer(BrokerId(3), second);
-        assert!(!confirmation.try_complete(2, Lsn(5)), "a follower counts once");
-        assert!(confirmation.try_complete(1, Lsn(5)) && !confirmation.begin_if_wanted(Lsn(5)));
+        assert!(!confirmation.try_complete(2), "a follower counts once");
+        assert!(confirmation.try_complete(1) && !confirmation.begin_if_wanted());
     }
 }

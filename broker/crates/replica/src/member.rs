@@ -268,7 +268,6 @@ impl Replica {
     /// Called when an fsync completes.
     pub fn on_durable(&mut self, log: &impl LaneLog, now: Monotonic) {
         self.advance_commit(log);
-        self.advance_confirmation(log);
         self.advance(log, now);
     }
 
@@ -360,9 +359,7 @@ impl Replica {
                 }
             }
             LaneMessage::ConfirmLeader { round } => self.on_confirm_leader(from, epoch, round),
-            LaneMessage::LeaderConfirmed { round } => {
-                self.on_leader_confirmed(from, epoch, round, log)
-            }
+            LaneMessage::LeaderConfirmed { round } => self.on_leader_confirmed(from, epoch, round),
             LaneMessage::Deposed => self.on_deposed(epoch),
             LaneMessage::NotFollowing => {
                 let follower = self.leader_in(epoch).and_then(|leader| leader.follower(from));

@@ -64,7 +64,7 @@ impl OpenProduce {
     pub fn new(header: &RequestHeader, acks: i16, timeout_ms: i32, listener: ListenerName) -> Self {
         let durability = match acks {
             0 => Some(Durability::None),
-            // `acks=1` waits for the leader's disk. In Kafka the acknowledged batch is in the page cache, which
+            // `acks=1` waits for an fsync. In Kafka the acknowledged batch is in the page cache, which
             // survives a process crash. Here the batch would only be in process memory, so a crash would lose it.
             1 => Some(Durability::LeaderDurable),
             -1 => Some(Durability::QuorumDurable),

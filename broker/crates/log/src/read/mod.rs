@@ -350,8 +350,8 @@ impl Reads {
         if offset < log_start || offset > next_offset {
             return Read::OutOfRange { log_start, high_watermark };
         }
-        // The offset may even be above the high watermark, because the consumer may have read from a follower. A
-        // follower can serve records that are committed but not yet fsynced on this replica.
+        // The offset may even be above the high watermark, because the consumer may have read from a replica that
+        // has learned of a commit earlier than this one.
         if offset >= served_end {
             return Read::AtEnd;
         }

@@ -1,6 +1,5 @@
 //! How a leader learns whether it is still the leader. `confirmation.rs` explains the rounds.
 
-use corelog_base::lane_log::LaneLog;
 use corelog_protocol::ids::{BrokerId, Epoch};
 
 use super::{Replica, ReplicaRole};
@@ -11,11 +10,11 @@ use crate::message::LaneMessage;
 impl Replica {
     /// Asks the followers whether this replica is still the leader. [`Action::Confirmed`] reports each completed round.
     /// Returns `None` if this replica is not serving as leader.
-    pub fn confirm_leadership(&mut self, log: &impl LaneLog) -> Option<ConfirmationTicket> {
+    pub fn confirm_leadership(&mut self) -> Option<ConfirmationTicket> {
         let leader = self.leader_mut().filter(|leader| leader.is_serving())?;
         let ticket =
             ConfirmationTicket { epoch: leader.epoch, round: leader.confirmation.request() };
-        self.advance_confirmation(log);
+        self.advance_confirmation();
         Some(ticket)
     }
 
@@ -26,17 +25,16 @@ impl Replica {
     }
 
     /// Completes the open round if possible, and starts the next one if a request is waiting for it.
-    pub(super) fn advance_confirmation(&mut self, log: &impl LaneLog) {
+    fn advance_confirmation(&mut self) {
         while let ReplicaRole::Leading(leader) = &mut self.role {
             if leader.confirmation.open_round().is_some() {
-                let (needed, durable) =
-                    (leader.followers_for_quorum(), log.durable_from(leader.committed));
-                if !leader.confirmation.try_complete(needed, durable) {
+                let followers_needed = leader.followers_for_quorum();
+                if !leader.confirmation.try_complete(followers_needed) {
                     return;
                 }
                 self.actions.push_back(Action::Confirmed);
             }
-            if !leader.confirmation.begin_if_wanted(leader.committed) {
+            if !leader.confirmation.begin_if_wanted() {
                 return;
             }
             self.send_open_round();
@@ -70,18 +68,12 @@ impl Replica {
         }
     }
 
-    pub(super) fn on_leader_confirmed(
-        &mut self,
-        from: BrokerId,
-        epoch: Epoch,
-        round: u64,
-        log: &impl LaneLog,
-    ) {
+    pub(super) fn on_leader_confirmed(&mut self, from: BrokerId, epoch: Epoch, round: u64) {
         if let Some(leader) = self.leader_in(epoch)
             && leader.voting_followers().any(|follower| follower.broker == from)
         {
             leader.confirmation.on_answer(from, round);
-            self.advance_confirmation(log);
+            self.advance_confirmation();
         }
     }
 

@@ -128,7 +128,6 @@ impl Replica {
         self.report_reassigned();
         self.advance_transfer(log, now);
         self.announce_leadership(log, now);
-        self.advance_confirmation(log);
         self.send_open_round();
         self.offer_transfer();
         self.report_progress(log, now);

@@ -1,5 +1,5 @@
 //! Measures how long each data directory takes to make a write durable, so that the broker can compare its disks with
-//! those of the other brokers (`cluster/slowness.rs`).
+//! those of the other brokers (`cluster/degraded/slowness.rs`).
 //!
 //! The delay includes the wait for an IOPS limit. It excludes the time in a leader's backlog, which depends on the load
 //! rather than on the disk.

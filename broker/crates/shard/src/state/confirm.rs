@@ -156,11 +156,11 @@ impl ShardState {
     ) -> bool {
         let mut are_confirmed = true;
         for lane in self.lanes_to_confirm(request) {
-            let Some((replica, log)) = self.lanes[lane].replica_with_log() else { continue };
+            let Some(replica) = self.lanes[lane].replica_mut() else { continue };
             let epoch = replica.serving_epoch();
             tickets.retain(|(of, ticket)| *of != lane || Some(ticket.epoch) == epoch);
             if tickets.iter().all(|(of, _)| *of != lane) {
-                tickets.extend(replica.confirm_leadership(log).map(|ticket| (lane, ticket)));
+                tickets.extend(replica.confirm_leadership().map(|ticket| (lane, ticket)));
             }
             are_confirmed &=
                 tickets.iter().any(|(of, ticket)| *of == lane && replica.is_confirmed(*ticket));

@@ -4,7 +4,8 @@ use corelog_base::io::time::Nanos;
 use corelog_health::observation::Depth;
 use corelog_health::report::{Fault, SlowCause};
 use corelog_protocol::Durability;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::message::{Offsets, OffsetsQuery, OffsetsReply};
 use corelog_shard::event::Event;
 use corelog_sim::cluster::{Cluster, number};
 
@@ -74,6 +75,18 @@ fn followers_commit_a_record_that_is_readable_while_the_leaders_disk_stalls() {
     }
     assert_eq!(read(&mut cluster, 0, (partition, 0)), Ok(Vec::from_iter(0..9)));
     assert!(has(&cluster, 0) < has(&cluster, 1));
+}
+
+#[test]
+fn offset_lookup_does_not_wait_for_the_leaders_stalled_disk() {
+    let (mut cluster, partition) = begun();
+    cluster.world(0).is_disk_held = true;
+    send(&mut cluster, 0, partition, Durability::QuorumDurable);
+
+    let reply =
+        cluster.call(0, &Offsets { partitions: vec![OffsetsQuery::bounds(partition)] }, TICK);
+    let bounds = OffsetsReply::decode(&reply.control).unwrap().partitions.remove(0);
+    assert_eq!((bounds.error, bounds.committed_end), (None, Offset(3)));
 }
 
 #[test]
