@@ -1,5 +1,5 @@
 //! Health checks for brokers that are slow, flapping or far away. The brokers decide this on shard 0, because leaderships
-//! depend on it, so these checks only put the result into words.
+//! depend on it, so these checks only format the result.
 
 use corelog_protocol::ids::BrokerId;
 
@@ -20,7 +20,7 @@ pub fn apply(cx: &mut Evaluation<'_>) {
                     add_slow(cx, id, cause, delay_us, majority_delay_us);
                 }
                 Fault::BrokerFlapping { broker, failures, wait_seconds } => {
-                    add_flapping(cx, broker, broker == id, failures, wait_seconds);
+                    add_flapping(cx, broker, id, failures, wait_seconds);
                 }
                 Fault::DetectTooShort { broker, round_trip_ms, detect_ms } => {
                     farthest = farthest.max(Some((round_trip_ms, id, broker, detect_ms)));
@@ -53,7 +53,7 @@ fn add_slow(
     delay_us: u64,
     majority_delay_us: u64,
 ) {
-    let (own, usual) = (milliseconds(delay_us), milliseconds(majority_delay_us));
+    let own = milliseconds(delay_us);
     let (symptom, advice) = match cause {
         SlowCause::Cpu => (
             format!("it waits {own} for its CPU"),
@@ -68,28 +68,33 @@ fn add_slow(
             "check its network for packet loss and congestion",
         ),
     };
-    let summary =
-        format!("{} is slow: {symptom}, against {usual} on the other brokers", cx.broker(id));
+    let comparison = match majority_delay_us {
+        0 => String::new(),
+        delay_us => format!(", compared with {} on the other brokers", milliseconds(delay_us)),
+    };
+    let summary = format!("{} is slow: {symptom}{comparison}", cx.broker(id));
     let advice = format!("{advice}; it hands over its leaderships until it has recovered");
     cx.add(Condition::BrokerSlow, id, summary, &advice);
 }
 
-/// `is_own_report` means that the broker has counted the failures itself, so they were not crashes.
+/// If the broker is its own `reporter`, the failures were not crashes.
 fn add_flapping(
     cx: &mut Evaluation<'_>,
     id: BrokerId,
-    is_own_report: bool,
+    reporter: BrokerId,
     failures: u32,
     wait_seconds: u64,
 ) {
-    let (failure, advice) = match is_own_report {
+    let (failure, advice) = match id == reporter {
         true => (
             "stalled or slowed down",
-            "check its disk first; its log names the cause of each slow phase",
+            "check its disk first; its log names the cause of each slow period".to_owned(),
         ),
         false => (
-            "crashed or fallen silent",
-            "read its log, and check its host for out-of-memory kills, pauses and network outages",
+            "crashed or become unreachable",
+            format!(
+                "read its log, check its host for out-of-memory kills and pauses, and check the network between it and broker {reporter}"
+            ),
         ),
     };
     let summary = format!(
@@ -97,7 +102,7 @@ fn add_flapping(
         cx.broker(id),
         duration(wait_seconds)
     );
-    cx.add(Condition::BrokerFlapping, id, summary, advice);
+    cx.add(Condition::BrokerFlapping, id, summary, &advice);
 }
 
 fn milliseconds(micros: u64) -> String {

@@ -252,14 +252,15 @@ pub enum Fault {
         directory: u16,
         iops: u32,
     },
-    /// The sender is much slower than the majority of the brokers. Both delays are means over ten seconds.
+    /// The sender is much slower than the majority of the brokers. Both delays are means over ten seconds, and the
+    /// majority's is 0 if it is unknown.
     BrokerSlow {
         cause: SlowCause,
         delay_us: u64,
         majority_delay_us: u64,
     },
     /// A broker has failed repeatedly, and may lead again after `wait_seconds` without a failure. The sender reports its
-    /// own stalls and slow phases, and the crashes and silences of other brokers.
+    /// own stalls and slow periods, and the crashes and silences of other brokers.
     BrokerFlapping {
         broker: BrokerId,
         failures: u32,

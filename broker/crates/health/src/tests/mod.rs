@@ -113,7 +113,7 @@ fn slow_broker_is_named_with_its_cause_before_its_flapping() {
     assert_eq!(rig.after(1), "broker_slow broker_flapping");
     let summary = &rig.evaluator.reply().findings[0].summary;
     assert!(summary.starts_with("broker 3 "), "{summary}");
-    assert!(summary.contains("disk takes 180 ms per write, against 0.2 ms"), "{summary}");
+    assert!(summary.contains("disk takes 180 ms per write, compared with 0.2 ms"), "{summary}");
 }
 
 #[test]

@@ -1,9 +1,9 @@
-//! Finds brokers that work, but badly. They count as unfit, so they lead only if no other broker can.
+//! Detects slow and flapping brokers. They count as unfit, so they get no leaderships while another broker can take them.
 //!
 //! - A **slow** broker finds out by itself. Once a second, each broker tells the others the delays of its CPU, disk and
 //!   network, and compares its own with theirs (`slowness`).
 //! - A **flapping** broker has failed repeatedly, and waits longer each time before it leads again (`failures`). A broker
-//!   counts its own slow phases and stalls. Its crashes and silences are counted by the others (`peer`), because a
+//!   counts its own slow periods and stalls. Its crashes and silences are counted by the others (`peer`), because a
 //!   restart erases its memory.
 //!
 //! Nothing here is persisted or agreed on. If brokers disagree, a leadership stays where it is or returns early, and either
@@ -34,20 +34,20 @@ const PROBE_TICKS: u64 = 200 / GROUP_TICK_MS;
 const SAMPLE_TICKS: u64 = 1_000 / GROUP_TICK_MS;
 /// A broker that replicates more bytes per second than this may be congesting its own links. Its network delay is then
 /// ignored, because the next leader would have the same.
-const BULK_BYTES_MIN: u64 = 8 << 20;
+const BUSY_LINK_BYTES_PER_SECOND: u64 = 8 << 20;
 /// An election takes two round trips, and its timeout is 0.6 of `detect_ms`. That setting must be at least this many
 /// round trips.
 const DETECT_ROUND_TRIPS_MIN: u64 = 3;
 
-/// A message between the shards 0 of two brokers.
+/// A message that brokers exchange on shard 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Signal {
-    /// Asks for an `Echo` with the same number.
+    /// Asks for an `Echo` with the same timestamp, which is from the prober's monotonic clock.
     Probe {
-        number: u64,
+        sent_at_ns: u64,
     },
     Echo {
-        number: u64,
+        sent_at_ns: u64,
     },
     /// The sender's mean delays over the last ten seconds.
     Delays(Delays),
@@ -56,8 +56,8 @@ pub(crate) enum Signal {
 }
 
 variants!(Signal {
-    1 => Probe { number },
-    2 => Echo { number },
+    1 => Probe { sent_at_ns },
+    2 => Echo { sent_at_ns },
     3 => Delays(delays),
     4 => Stopping,
 });
@@ -105,9 +105,8 @@ impl DegradedBrokers {
         let peer = self.peers.entry(from).or_default();
         peer.on_message();
         match signal {
-            Signal::Probe { number } => return Some(Signal::Echo { number }),
-            // A probe's number is the time at which it was sent.
-            Signal::Echo { number } => peer.on_round_trip(now - Monotonic(number)),
+            Signal::Probe { sent_at_ns } => return Some(Signal::Echo { sent_at_ns }),
+            Signal::Echo { sent_at_ns } => peer.on_round_trip(now - Monotonic(sent_at_ns)),
             Signal::Delays(delays) => peer.on_delays(delays),
             Signal::Stopping => peer.on_stopping(),
         }
@@ -124,6 +123,8 @@ impl DegradedBrokers {
     /// Called on each tick of the metadata group. Returns the signal to send to all other brokers, if one is due.
     pub fn on_tick(&mut self, cx: &Cx<'_>) -> Option<Signal> {
         if !are_signals_exchanged(cx) {
+            // Otherwise the worst delays since startup would all count in the first second after the upgrade.
+            self.shards = DelaySample::default();
             return None;
         }
         let now = cx.now.monotonic;
@@ -140,8 +141,9 @@ impl DegradedBrokers {
             peer.on_tick(silent_ticks_max, has_majority, now);
         }
 
+        // A tick sends only one signal, so the samples are offset from the probes by one tick.
         if self.ticks.is_multiple_of(PROBE_TICKS) {
-            Some(Signal::Probe { number: now.0 })
+            Some(Signal::Probe { sent_at_ns: now.0 })
         } else if self.ticks % SAMPLE_TICKS == 1 {
             self.take_sample(now);
             Some(Signal::Delays(self.slowness.means()))
@@ -155,13 +157,14 @@ impl DegradedBrokers {
             std::mem::take(&mut self.shards);
         // A bad link affects the brokers at both ends. Only the one whose best link is bad is to blame.
         let jitter = self.peers.values_mut().filter_map(Peer::take_jitter).min();
-        let network =
-            jitter.filter(|_| replicated_bytes < BULK_BYTES_MIN).map(|jitter| jitter.latest);
+        let network = jitter
+            .filter(|_| replicated_bytes < BUSY_LINK_BYTES_PER_SECOND)
+            .map(|jitter| jitter.latest);
 
         let others: Vec<Delays> = self.peers.values().filter_map(Peer::delays).collect();
         let before = self.slowness.diagnosis();
         let sample = Delays { cpu, disk, network };
-        if self.slowness.on_sample(sample, has_disk_stalled, Delays::of_majority(&others)) {
+        if self.slowness.on_sample(sample, has_disk_stalled, &others) {
             self.own_failures.on_failure(now);
         } else if before.is_some() {
             self.own_failures.on_still_failing(now);
@@ -182,7 +185,7 @@ impl DegradedBrokers {
         }
     }
 
-    /// The other brokers that have crashed or fallen silent repeatedly.
+    /// The other brokers that have crashed or become unreachable repeatedly.
     pub fn flapping_peers(&self, now: Monotonic) -> impl Iterator<Item = (BrokerId, Flapping)> {
         self.peers.iter().filter_map(move |(broker, peer)| Some((*broker, peer.flapping(now)?)))
     }
@@ -192,7 +195,7 @@ impl DegradedBrokers {
         let now = cx.now.monotonic;
         let mut faults = Vec::new();
         if let Some(Diagnosis { cause, delay, majority_delay }) = self.slowness.diagnosis() {
-            let (delay_us, majority_delay_us) = (delay.0 / 1_000, majority_delay.0 / 1_000);
+            let (delay_us, majority_delay_us) = (micros(Some(delay)), micros(majority_delay));
             faults.push(Fault::BrokerSlow { cause, delay_us, majority_delay_us });
         }
 
@@ -216,13 +219,17 @@ impl DegradedBrokers {
     }
 
     pub fn each_counter(&self, mut visit: impl FnMut(&str, u64)) {
-        let micros = |delay: Option<Nanos>| delay.map_or(0, |delay| delay.0 / 1_000);
         let Delays { cpu, disk, network } = self.slowness.means();
         visit("cpu_delay_us", micros(cpu));
         visit("disk_delay_us", micros(disk));
         visit("network_delay_us", micros(network));
         visit("round_trip_us", micros(self.farthest_peer().map(|(round_trip, _)| round_trip)));
     }
+}
+
+/// Reports and metrics use 0 for a delay that is unknown.
+fn micros(delay: Option<Nanos>) -> u64 {
+    delay.map_or(0, |delay| delay.0 / 1_000)
 }
 
 /// Brokers of release 0.5.0 would mistake a signal for a health report. A new cluster has no version yet, but needs

@@ -40,12 +40,13 @@ pub struct Jitter {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Presence {
-    /// Nothing has arrived from the broker's current process, or the broker is silent without being to blame.
+    /// Nothing has arrived from the broker's current process, or it fell silent while this broker may itself have been
+    /// cut off.
     #[default]
     Unknown,
     /// Silence is counted in ticks, so that a pause of this process is not blamed on the other broker.
     Heard { silent_ticks: u64 },
-    /// The broker has crashed or fallen silent, and that has been counted.
+    /// The broker has crashed or become unreachable, and that has been counted.
     Failed,
     /// The broker has announced an orderly shutdown.
     Stopping,
@@ -104,7 +105,7 @@ impl Peer {
 
     /// The broker's delays, unless it has stopped reporting them.
     pub fn delays(&self) -> Option<Delays> {
-        self.is_heard_within(u64::MAX).then_some(self.delays)
+        matches!(self.presence, Presence::Heard { .. }).then_some(self.delays)
     }
 
     pub fn on_round_trip(&mut self, time: Nanos) {
