@@ -23,7 +23,7 @@ use super::lane::{LaneRecord, LaneReplica};
 
 /// How long an election waits for the preferred leader when another candidate is available.
 pub const PREFERRED_WAIT: Nanos = Nanos::from_millis(100);
-/// How long an election waits for the target of a transfer. The target is known to be up, but may be far away.
+/// How long an election waits for the target of a transfer, which was caught up a moment ago but may be far away.
 const TARGET_WAIT: Nanos = Nanos::from_secs(1);
 
 /// All responses from one replica in this epoch.
@@ -130,7 +130,7 @@ impl Fence {
     /// appoints the winner.
     ///
     /// The desired leader is the target of a transfer if there is one, and otherwise the preferred leader. It wins if
-    /// it qualifies in time, see [`PREFERRED_WAIT`]. Otherwise the candidates are ranked by these criteria:
+    /// it qualifies within [`PREFERRED_WAIT`] or `TARGET_WAIT`. Otherwise the candidates are ranked by these criteria:
     ///
     /// 1. not being in `failed_leaders`, which lists the replicas that were appointed before but never served (the most
     ///    recent one ranks last);

@@ -172,7 +172,7 @@ struct Failures {
     leaderships: u32,
     /// The leaders appointed since the lane was last served, oldest first.
     leaders: Vec<BrokerId>,
-    /// When a transfer was last cancelled because it timed out or its target failed.
+    /// When a transfer was last cancelled because it timed out or its target failed, or was begun with an unfit target.
     transfer_at: Option<Monotonic>,
 }
 
@@ -308,7 +308,7 @@ impl LaneSupervision {
         leader: Leadership,
         inputs: &mut CheckInputs<'_>,
     ) -> Check {
-        let to = self.choose_transfer_target(leader, inputs);
+        let to = self.choose_transfer_target(lane, leader, inputs);
         let (lane, epoch) = (lane.id, lane.epoch);
         let command = to.map(|to| Command::LaneSetTransfer { lane, epoch, to: Some(to) });
         Check { command, next: NEVER }
@@ -340,7 +340,7 @@ impl LaneSupervision {
             // Such an offer cancels the reassignment. The leader keeps repeating the offer, so the transfer can start
             // afterwards.
             let is_over =
-                inputs.now >= until || self.choose_transfer_target(leader, inputs).is_some();
+                inputs.now >= until || self.choose_transfer_target(lane, leader, inputs).is_some();
             return Check { command: is_over.then_some(cancel), next: until };
         }
 
@@ -365,12 +365,26 @@ impl LaneSupervision {
     /// whereas any other broker is involved in only one transfer at a time.
     fn choose_transfer_target(
         &mut self,
+        lane: &LaneRecord,
         leader: Leadership,
         inputs: &mut CheckInputs<'_>,
     ) -> Option<BrokerId> {
         let offer = self.reports.offer.take().filter(|offer| offer.from == leader)?;
         let is_unfit = inputs.brokers.is_unfit(leader.broker);
+
+        // The leader may not know that the preferred leader is flapping, for example if only its link to the controller is.
+        let is_held_back = |to: BrokerId| {
+            !offer.is_draining && to == lane.preferred_leader() && inputs.brokers.is_unfit(to)
+        };
+        let may_lead = |to: &BrokerId| {
+            let is_able = inputs.could_lead(*to) && !inputs.should_not_lead(*to);
+            *to != leader.broker && is_able && !is_held_back(*to)
+        };
+        let to = offer.to.iter().copied().find(may_lead)?;
+
+        let is_target_unfit = inputs.brokers.is_unfit(to);
         let retry_after = match (offer.is_draining, is_unfit) {
+            _ if is_target_unfit => TRANSFER_RETRY_AFTER,
             (true, _) => DRAIN_RETRY_AFTER,
             (false, true) => UNFIT_RETRY_AFTER,
             (false, false) => TRANSFER_RETRY_AFTER,
@@ -380,10 +394,12 @@ impl LaneSupervision {
         if inputs.now >= offer.at + OFFER_VALID_FOR || is_too_early {
             return None;
         }
-        let may_lead = |to: &BrokerId| {
-            *to != leader.broker && inputs.could_lead(*to) && !inputs.should_not_lead(*to)
-        };
-        let to = offer.to.into_iter().find(may_lead)?;
+
+        // An unfit target may be too slow to win the election or to keep the lane. Each attempt pauses the producers, so it
+        // counts as a failure right away.
+        if is_target_unfit {
+            self.failures.transfer_at = Some(inputs.now);
+        }
         if offer.is_draining || is_unfit {
             return Some(to);
         }

@@ -508,6 +508,45 @@ fn only_draining_brokers_transfer_several_lanes_at_once() {
     assert_eq!(offer(&mut cluster, 3, 3, 2, true), 0, "nor who drains");
 }
 
+#[test]
+fn lane_does_not_return_to_a_preferred_leader_that_only_the_controller_knows_to_be_unfit() {
+    let mut cluster = Cluster::led();
+    cluster.hear(&[2, 3], 10);
+    cluster.report(2, stepped_down(LaneId(2), 1), 10);
+    cluster.run(10);
+    cluster.failover.brokers.set_unfit(&[BrokerId(2)]);
+    cluster.answer(3, 2, 2, 1, 10);
+    cluster.answer(2, 2, 2, 1, 10);
+    cluster.run(10);
+    assert_eq!(cluster.leaders()[1], (2, 3));
+
+    let offer_return = |cluster: &mut Cluster| {
+        let (lane, epoch, candidates) = (LaneId(2), Epoch(2), vec![BrokerId(2)]);
+        let offer = LaneReport::TransferOffered { lane, epoch, candidates, is_draining: false };
+        cluster.report(3, offer, 20);
+        cluster.run(20)
+    };
+    assert_eq!(offer_return(&mut cluster), 0);
+    cluster.failover.brokers.set_unfit(&[]);
+    assert_eq!(offer_return(&mut cluster), 1);
+}
+
+#[test]
+fn draining_broker_does_not_keep_retrying_an_unfit_target() {
+    let mut cluster = Cluster::led();
+    cluster.failover.brokers.set_unfit(&[BrokerId(3)]);
+    let mut attempts_at = Vec::new();
+    for at in (100..40_000).step_by(100) {
+        cluster.hear(&[2, 3], at);
+        (1..=3).for_each(|lane| cluster.serve(lane, at));
+        cluster.report(2, offered(LaneId(2), vec![BrokerId(3)], true), at);
+        if cluster.run(at) > 0 && cluster.state.lane(LaneId(2)).unwrap().transfer.is_some() {
+            attempts_at.push(at);
+        }
+    }
+    assert_eq!(attempts_at, [100, 32_100]);
+}
+
 /// Brokers fail and return, responses are late, and commands are lost. Each epoch still has at most one leader, and
 /// once two brokers stay up, they lead all lanes.
 #[test]
