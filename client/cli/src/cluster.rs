@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 
 use crate::arguments::{ClusterCommand, LaneSelector, OperationOptions};
 use crate::context::Context;
+use crate::degraded::degraded_brokers;
 use crate::failure::{Exit, Failure, Result, of_topic};
 use crate::operation::Runner;
 use crate::output::{Output, row};
@@ -150,6 +151,11 @@ impl Cluster<'_> {
     fn operate(&mut self, operation: &Operation, how: &OperationOptions) -> Result<()> {
         let before = self.admin.cluster()?;
         let moves = planned_transfers(operation, &before);
+        if let Operation::Transfer { to, .. } = operation
+            && let Some((_, finding)) = degraded_brokers(self.admin).iter().find(|(id, _)| id == to)
+        {
+            self.output.warn(format!("the lane may not stay on broker {to}: {}", finding.summary));
+        }
         if how.dry_run {
             self.admin.check(operation)?;
             return print_plan(self.output, operation, &moves, "would change", "dry-run");

@@ -1,4 +1,4 @@
-//! Asks the cluster's health which brokers are slow or flapping.
+//! Reads the slow and flapping brokers from the health checks.
 
 use corelog::cluster::Finding;
 use corelog::{Admin, BrokerId};

@@ -53,7 +53,8 @@ pub fn run(context: &Context, output: &mut Output, command: &WhySlow) -> Result<
     requests.truncate(command.requests);
     let accounts = largest_accounts(context, output);
     let degraded = context
-        .in_session(output, Failure::from, |session| Ok(degraded_brokers(&session.admin)))?;
+        .in_session(output, Failure::from, |session| Ok(degraded_brokers(&session.admin)))
+        .unwrap_or_default();
 
     if output.json {
         let requests: Vec<_> = requests

@@ -13,6 +13,7 @@ use serde_json::json;
 use super::{Cluster, brokers_text};
 use crate::arguments::PlanOptions;
 use crate::context::Context;
+use crate::degraded::degraded_brokers;
 use crate::failure::{Exit, Failure, Result};
 use crate::output::Progress;
 
@@ -49,6 +50,14 @@ pub(super) fn restart(
         match admin.check(&Operation::Drain { broker: *broker }) {
             Err(Error::FailedPrecondition(reason)) if reason.is_temporary() => {}
             checked => checked?,
+        }
+    }
+    for (id, finding) in degraded_brokers(admin) {
+        if order != [id] {
+            let summary = finding.summary;
+            output.warn(format!(
+                "while another broker restarts, quorums may depend on broker {id}: {summary}"
+            ));
         }
     }
     if how.dry_run {

@@ -44,7 +44,7 @@ impl Cluster<'_> {
         };
         drop(progress);
 
-        // Waiting would not help against a slow broker, and the stop loses nothing. So this is only a warning.
+        // Waiting does not fix a slow broker, and the stop loses no data, so this is only a warning.
         let degraded = degraded_brokers(self.admin);
         let ids: Vec<BrokerId> = degraded.iter().map(|(id, _)| *id).collect();
         let depends_on: Vec<u32> = match objection(&status, broker, &ids) {
@@ -53,7 +53,7 @@ impl Cluster<'_> {
         };
         for (id, finding) in degraded.iter().filter(|(id, _)| depends_on.contains(&id.0)) {
             self.output.warn(format!(
-                "without broker {broker}, acknowledgments would have to wait for broker {id}: {}",
+                "without broker {broker}, a quorum would depend on broker {id}: {}",
                 finding.summary
             ));
         }
@@ -62,7 +62,7 @@ impl Cluster<'_> {
             json!({ "broker": broker.0, "is_safe": true, "depends_on_degraded": depends_on });
         let verdict = match depends_on.is_empty() {
             true => "no quorum depends on it",
-            false => "every quorum survives, but latency will rise",
+            false => "every quorum survives, but only with a slow or flapping broker",
         };
         self.output.result(&result, |_| format!("broker {broker} can stop: {verdict}"))
     }

@@ -223,8 +223,12 @@ fn flapping_broker_is_named_and_stopping_another_one_gives_a_warning() {
 
     let ran = host.run(&["cluster", "safe-to-stop", "1"]);
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
-    assert!(ran.stderr.contains("would have to wait for broker 3"), "{}", ran.stderr);
+    assert!(ran.stderr.contains("a quorum would depend on broker 3"), "{}", ran.stderr);
     assert_eq!(host.run(&["cluster", "safe-to-stop", "3"]).stderr, "");
+    let ran = host.run(&["cluster", "restart", "--dry-run"]);
+    assert!(ran.stderr.contains("quorums may depend on broker 3"), "{}", ran.stderr);
+    let ran = host.run(&["cluster", "transfer", "--lane", "1", "--to", "3", "--dry-run"]);
+    assert!(ran.stderr.contains("may not stay on broker 3"), "{}", ran.stderr);
     assert!(host.run(&["why-slow"]).stdout.contains("is flapping"));
 }
 
