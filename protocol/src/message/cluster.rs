@@ -128,7 +128,7 @@ pub struct ReplicaStatus {
     /// Number of entries that the replica has not fsynced yet, as last reported by the lane's leader. `None` if
     /// unknown.
     pub behind: Option<u64>,
-    /// Whether the replica is caught up, or is the leader itself.
+    /// Whether the replica is in contact, and less than a second behind. This applies to the leader's own disk too.
     pub is_caught_up: bool,
     /// Location and size of the replica's data.
     pub files: ReplicaFiles,

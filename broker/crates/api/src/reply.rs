@@ -87,6 +87,8 @@ pub struct LiveView {
     pub live_brokers: Vec<BrokerId>,
     /// The other brokers that may have been alive in the last quarter of an hour. Sorted.
     pub recent_brokers: Vec<BrokerId>,
+    /// The brokers that should not lead, for example because they are slow.
+    pub unfit_brokers: Vec<BrokerId>,
     /// The followers that are far behind their leaders, according to the latest health evaluation.
     pub out_of_sync: Arc<BTreeSet<(LaneId, BrokerId)>>,
 }

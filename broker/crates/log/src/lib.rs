@@ -6,8 +6,8 @@
 //!                                                       (replicated lane: by a quorum)
 //! ```
 //! The open write group accumulates entries that will be written together. Small entries become durable earlier, in a redo
-//! journal that the shard's lanes share, and are *stored* once their write group is durable in its segment too. An entry is committed once a quorum has
-//! fsynced it.
+//! journal that the shard's lanes share, and are *stored* once their write group is durable in its segment too.
+//! An entry is committed once a quorum has fsynced it, which in a replicated lane may happen before it is durable here.
 //!
 //! On disk the log is a series of segment files. Writes go to the last one, the active segment. All older segments are
 //! sealed. The cleaner drops or rewrites them when their entries are dead.

@@ -25,8 +25,8 @@ impl AppendPause {
         matches!(self, Self::Active { .. })
     }
 
-    /// Called on each tick during a reassignment. `are_caught_up` means that the new replicas lack only the latest
-    /// entries.
+    /// Called on each tick during a reassignment. `are_caught_up` means that the new replicas are less than a second
+    /// behind.
     pub fn on_tick(&mut self, are_caught_up: bool, now: Monotonic) {
         *self = match *self {
             Self::Active { since } if now >= since + Nanos(APPENDS_PAUSED_NS_MAX) => {

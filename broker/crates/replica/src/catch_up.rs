@@ -29,6 +29,7 @@ impl RecentEnds {
 
     /// The lag in ticks of a replica that has fsynced the entries below `durable`. `None` if it exceeds the bound.
     pub fn lag_ticks(&self, durable: Lsn) -> Option<usize> {
+        // An empty log lacks even the epoch start, so reaching its end proves nothing.
         self.0.iter().position(|end| Lsn(0) < *end && *end <= durable)
     }
 }
@@ -37,8 +38,8 @@ impl RecentEnds {
 pub enum CatchUp {
     #[default]
     Behind,
-    /// The lag has been within the bound for this many ticks. The replica is either distant, or still closing the gap.
-    /// Waiting tells the two apart, so that appends are not paused for a replica that would soon be closer.
+    /// The lag has been within the bound, but not zero, for this many ticks. The replica counts as caught up only after a
+    /// second of this, so that one that is still closing the gap can finish before a transfer pauses appends.
     Approaching {
         ticks: usize,
     },

@@ -1,8 +1,8 @@
 //! Detects when a leader's disk makes no progress while a follower's disk does.
 //!
 //! The followers keep committing entries during a short stall. But the leader holds those entries in memory, and its
-//! broker cannot apply metadata changes, so after a long stall another replica should lead. Time is counted in ticks, so that a pause of the whole process is not mistaken for a disk
-//! stall.
+//! broker cannot apply metadata changes, so after a long stall another replica should lead. Time is counted in ticks, so
+//! that a pause of the whole process is not mistaken for a disk stall.
 
 use corelog_base::io::disk::OpId;
 use corelog_base::limits::DISK_STALL_TICKS;
@@ -53,7 +53,7 @@ impl DiskStall {
         self.durable = durable;
         self.awaited_request = awaited_request;
 
-        // If appends are waiting for the disk, no follower can get ahead. It then suffices that one has everything.
+        // While this disk blocks appends, no follower can get ahead, so one that has the whole log counts as ahead.
         let waits_for_entries = |follower: &Progress| {
             is_request_late && follower.durable == end && !follower.disk.is_full()
         };

@@ -41,8 +41,7 @@ pub struct Progress {
     pub disk: DiskState,
     /// Fields of the last `Append` message to the follower.
     pub last_append: LastAppend,
-    /// Time of the follower's last message. Not updated while probing, because the follower may have promised a later
-    /// epoch.
+    /// Time of the follower's last message that counts as contact, see [`Leader::on_contact`](crate::Leader::on_contact).
     pub last_contact: Monotonic,
     /// When the leader last announced itself to this follower. Also set when a follower whose disk is full confirms its
     /// position. The next announcement is due one retry interval after this time, or immediately if this is `None`.
@@ -175,13 +174,6 @@ impl Progress {
         self.in_flight.remove_below(received);
         self.durable = self.durable.max(durable);
         self.disk = disk;
-    }
-
-    /// Called when any message arrives from the follower's shard.
-    pub fn on_contact(&mut self, now: Monotonic) {
-        if !self.is_probing() {
-            self.last_contact = now;
-        }
     }
 
     /// True if entries are in flight, and `patience` has passed without any of them being acknowledged.

@@ -207,6 +207,20 @@ impl Leader {
         self.quorum_lsn(end, |follower| follower.sent)
     }
 
+    /// Called when any message arrives from a follower's shard.
+    ///
+    /// A follower that is being probed may have promised a later epoch, so it must not keep this leader serving. It does
+    /// count until the epoch start is committed, because a slow disk can take seconds to accept an epoch, and giving up
+    /// would only repeat that wait. The controller replaces a leader that never starts serving.
+    pub fn on_contact(&mut self, broker: BrokerId, now: Monotonic) {
+        let is_starting = self.committed == Lsn(0);
+        if let Some(follower) = self.follower(broker)
+            && (is_starting || !follower.is_probing())
+        {
+            follower.last_contact = now;
+        }
+    }
+
     /// Whether there is a quorum, counting this leader and the followers that were in contact at or after `time`.
     pub fn has_quorum_since(&self, time: Monotonic) -> bool {
         let in_contact =

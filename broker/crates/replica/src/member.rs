@@ -114,7 +114,8 @@ pub struct Replica {
     /// Whether the replica is about to pause for a move to another disk, in which case it also offers to transfer its
     /// leadership.
     is_switching_disk: bool,
-    /// Brokers that are slow or flapping, have a wrong clock, or cannot access the bucket. They lead only if no other broker can.
+    /// Brokers that are slow or flapping, have a wrong clock, or cannot access the bucket. They lead only if no other
+    /// broker can.
     unfit: Vec<BrokerId>,
     /// Number of the leadership transfer that was last reported as ready.
     transfer_reported: Option<u64>,
@@ -292,8 +293,8 @@ impl Replica {
 
     /// Called when a message arrives from the peer's shard.
     pub fn on_contact(&mut self, peer: BrokerId, now: Monotonic) {
-        if let Some(follower) = self.leader_mut().and_then(|leader| leader.follower(peer)) {
-            follower.on_contact(now);
+        if let Some(leader) = self.leader_mut() {
+            leader.on_contact(peer, now);
         }
     }
 

@@ -31,7 +31,7 @@
 //! tag 15 NotFollowing:    no fields
 //! ```
 
-use corelog_base::codec::{self, DecodeError, Reader, Variants, Writer, fields, variants};
+use corelog_base::codec::{self, DecodeError, Reader, fields, variants};
 use corelog_base::lane_log::DiskState;
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 
@@ -101,15 +101,12 @@ pub struct Append {
 
 impl LaneMessage {
     pub fn encode(&self, lane: LaneId, epoch: Epoch) -> Vec<u8> {
-        self.encode_reusing(Vec::new(), lane, epoch)
+        codec::encode(FORMAT, &(lane, epoch), self)
     }
 
     /// Like [`Self::encode`], but overwrites and returns an existing buffer.
     pub fn encode_reusing(&self, buffer: Vec<u8>, lane: LaneId, epoch: Epoch) -> Vec<u8> {
-        let mut writer = Writer::reusing(buffer, FORMAT, self.tag());
-        writer.put(&(lane, epoch));
-        self.write_fields(&mut writer);
-        writer.finish()
+        codec::encode_reusing(buffer, FORMAT, &(lane, epoch), self)
     }
 
     /// # Errors

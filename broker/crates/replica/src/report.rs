@@ -22,9 +22,9 @@ pub enum LaneReport {
     Reassigned { lane: LaneId, epoch: Epoch },
     /// This epoch's leader proposes one of these caught-up followers as the next leader, preferably the first.
     /// `is_draining` means that the leader's broker is draining or shutting down. Otherwise the leader's disk is full,
-    /// or the only candidate is the preferred leader.
+    /// its broker is unfit, or the only candidate is the preferred leader.
     TransferOffered { lane: LaneId, epoch: Epoch, candidates: Vec<BrokerId>, is_draining: bool },
-    /// The followers' replication progress, sent once a second by a serving leader.
+    /// The replicas' progress, sent once a second by a serving leader.
     Progress(LaneProgress),
     /// The load that the lane puts on its leader. Once the load has been measured, it is sent with each progress
     /// report.

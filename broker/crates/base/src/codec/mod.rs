@@ -34,7 +34,7 @@ impl Writer {
         Self::reusing(Vec::with_capacity(64), format, tag)
     }
     /// Like [`Self::new`], but overwrites an existing buffer.
-    pub fn reusing(mut bytes: Vec<u8>, format: u8, tag: u8) -> Self {
+    fn reusing(mut bytes: Vec<u8>, format: u8, tag: u8) -> Self {
         bytes.clear();
         bytes.extend_from_slice(&[0, 0, 0, 0, format, tag, 0, 0]);
         Self { bytes }
@@ -213,7 +213,17 @@ pub trait Variants: Sized {
 
 /// Encodes a body with the variant's tag. `head` holds the fields that all variants share, and comes first.
 pub fn encode(format: u8, head: &impl Field, variant: &impl Variants) -> Vec<u8> {
-    let mut writer = Writer::new(format, variant.tag());
+    encode_reusing(Vec::with_capacity(64), format, head, variant)
+}
+
+/// Like [`encode`], but overwrites and returns an existing buffer.
+pub fn encode_reusing(
+    buffer: Vec<u8>,
+    format: u8,
+    head: &impl Field,
+    variant: &impl Variants,
+) -> Vec<u8> {
+    let mut writer = Writer::reusing(buffer, format, variant.tag());
     writer.put(head);
     variant.write_fields(&mut writer);
     writer.finish()

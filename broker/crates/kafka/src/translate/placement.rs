@@ -96,9 +96,13 @@ impl Cluster {
     }
 
     /// The node that clients should send admin requests to. On any broker, shard 0 forwards these requests to the
-    /// controller.
+    /// controller. It responds once its own disk has the change, so a slow broker sends its clients elsewhere.
     pub fn controller(&self) -> i32 {
-        self.live.view.own_node(ShardId(0)).map_or(NO_NODE, |node| node.id)
+        let own = self.live.view.own_node(ShardId(0));
+        let is_fit =
+            |node: &Node<'_>| self.is_live(node) && !self.live.unfit_brokers.contains(&node.broker);
+        let fit = own.into_iter().chain(self.live.view.nodes()).find(is_fit);
+        fit.or(own).map_or(NO_NODE, |node| node.id)
     }
 
     /// All nodes, including dead ones, with their addresses for the client's listener.

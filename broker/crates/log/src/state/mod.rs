@@ -5,8 +5,8 @@
 //! a partition    log start ─ local start ─ last stable offset ─ high watermark ─ next offset
 //! the lane       first LSN ─ cleanable end ─ commit index ─ durable end ─ next LSN
 //! ```
-//! All end positions are exclusive. A partition's local start is its first offset that is still on the disks; older
-//! records are in the bucket.
+//! All end positions are exclusive. In a replicated lane, the commit index may also be ahead of the durable end. A
+//! partition's local start is its first offset that is still on the disks; older records are in the bucket.
 //!
 //! Each replica begins each segment with its own checkpoint of this state. A lane checkpoint, which the leader
 //! replicates, also holds the leader's decisions about compaction, the clock and tiered storage.

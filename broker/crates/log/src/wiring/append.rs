@@ -95,8 +95,8 @@ impl Log {
     }
 
     /// Called when the shard has handled this pass's input. If the pending entries are due, adds them to `journal` or
-    /// writes their write group. A leader also offers them to its followers. `journal` is the redo journal of this shard in the
-    /// log's data directory, if there is one.
+    /// writes their write group. A leader also offers them to its followers. `journal` is the redo journal of this shard
+    /// in the log's data directory, if there is one.
     pub fn on_turn(&mut self, io: &mut Io<'_>, mut journal: Option<&mut RedoJournal>) {
         if self.due() == Due::Fragment
             && let Some(journal) = journal.as_mut().filter(|journal| !journal.is_writing())
@@ -132,7 +132,7 @@ impl Log {
         }
     }
 
-    /// Whether the leader has new entries for its followers. They never wait for the leader's disk.
+    /// Whether the leader has new entries for its followers. Replication never waits for the leader's disk.
     #[inline]
     fn is_offer_due(&self) -> bool {
         self.common.config.replicated

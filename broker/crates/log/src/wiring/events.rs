@@ -110,7 +110,7 @@ impl Log {
         replica.advance_high_watermarks(partitions, end);
         self.tail.transactions.on_committed(end);
 
-        // The rest lets the cleaner delete data, so it also waits for this replica's own fsync.
+        // Log starts and checkpoints let the cleaner delete data, so they must also be durable on this replica.
         let end = replica.durable_commit_index(&common.config, &self.tail);
 
         // Run a tick immediately if the commit has created work for the cleaner. That is the case for a new log start,

@@ -176,19 +176,15 @@ impl Writer {
         self.pipeline.len() < config.write_groups_in_flight_max
     }
 
-    /// Whether a leader may close another write group although its disk is behind. Write groups below `commit_index` then
-    /// count only against the memory for the backlog. Later ones still cause backpressure, so a backlog forms only if the
-    /// followers' disks are faster.
+    /// Whether a leader may close another write group while its own disk is behind. Committed write groups are limited
+    /// only by `write_backlog_bytes`. Uncommitted ones are limited by `write_groups_in_flight_max` as usual, so a backlog
+    /// forms only if the followers' disks are faster.
     pub fn has_room_in_backlog(&self, config: &LogConfig, commit_index: Lsn) -> bool {
-        self.pipeline.len_from(commit_index) < config.write_groups_in_flight_max
-            && !self.is_backlog_full(config)
-    }
-
-    /// Whether there is no memory for both the open write group and the next one.
-    pub fn is_backlog_full(&self, config: &LogConfig) -> bool {
+        // The backlog must have space for both the open write group and the next one.
         let open_bytes = self.open.as_ref().map_or(0, |group| group.capacity);
-        self.pipeline.memory_bytes() + open_bytes + WRITE_GROUP_BYTES_TARGET
-            > config.write_backlog_bytes
+        let bytes_needed = self.pipeline.memory_bytes() + open_bytes + WRITE_GROUP_BYTES_TARGET;
+        bytes_needed <= config.write_backlog_bytes
+            && self.pipeline.len_from(commit_index) < config.write_groups_in_flight_max
     }
 
     /// Decides whether the pending entries should be made durable now, and how. They are due immediately if no write

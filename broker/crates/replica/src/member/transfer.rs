@@ -77,7 +77,11 @@ impl Replica {
             leader.append_pause = AppendPause::None;
         }
         let epoch = leader.epoch;
-        let are_caught_up = self.target_replicas_meet(Progress::is_caught_up);
+        // A slow replica could use up the whole pause with a lag that a distant one clears in a round trip.
+        let are_caught_up = self.target_replicas_meet(|follower| {
+            let lag_ticks = self.leader().and_then(|leader| leader.lag_ticks(follower.broker));
+            lag_ticks.is_some_and(|ticks| ticks == 0 || !self.unfit.contains(&follower.broker))
+        });
         let transfer = self.transfer_in(epoch);
         match transfer.filter(|transfer| self.transfer_reported == Some(transfer.number)) {
             // The first report may have been lost. Appends stay paused until the outcome is known.

@@ -36,5 +36,6 @@ pub(crate) fn reply(cx: &Cx<'_>, links: &Links, health: &mut HealthExchange) -> 
         .collect();
 
     let (view, out_of_sync) = (Arc::clone(cx.view), Arc::clone(health.out_of_sync()));
-    Reply::LiveView(LiveView { view, live_brokers, recent_brokers, out_of_sync })
+    let unfit_brokers = cx.fitness.unfit.clone();
+    Reply::LiveView(LiveView { view, live_brokers, recent_brokers, unfit_brokers, out_of_sync })
 }

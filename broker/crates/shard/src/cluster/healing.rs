@@ -77,7 +77,7 @@ impl Controller {
             broker.is_alive = Some(failover.brokers.could_lead(broker.id, now));
         }
 
-        // A rebalance must not move replicas and leaderships onto a broker that is slow or flapping.
+        // A rebalance must not move replicas and leaderships onto an unfit broker.
         if !cx.fitness.unfit.is_empty() {
             healer.on_disturbance(now);
         }

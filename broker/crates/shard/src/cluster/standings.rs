@@ -5,7 +5,8 @@
 //! - The broker's clock is confirmed if a majority of the clocks agree with it or are ahead of it. Only then does the
 //!   broker expire anything by age.
 //! - The broker is unfit if its clock is far from the majority's, or if it cannot use the bucket while another broker
-//!   can, or if it is slow or flapping (`degraded/`). An unfit broker offers its leaderships to fit brokers, and keeps those that no other broker can take.
+//!   can, or if it is slow or flapping (`degraded/`). An unfit broker offers its leaderships to fit brokers, and keeps
+//!   those that no other broker can take.
 //!
 //! A delayed message makes its sender's clock appear to be behind. That can prevent a confirmation, but can never cause
 //! one.
@@ -32,8 +33,8 @@ const ACCESS_VALID_FOR: Nanos = Nanos::from_secs(5);
 const CLOCKS_APART_MS_MAX: i64 = 10_000;
 /// If a peer's clock is further behind than this, the expiry of groups and transactional ids is suspended.
 const FAR_BEHIND_MS: i64 = 3_600_000;
-/// How long a fault must last before the broker counts as unfit. The delay is needed because brokers do not all recover
-/// at the same moment after a bucket outage.
+/// How long a clock or bucket fault must last before the broker counts as unfit. The delay is needed because brokers do
+/// not all recover at the same moment after a bucket outage.
 const UNFIT_AFTER: Nanos = Nanos::from_secs(8);
 const CHECK_PAUSE: Nanos = Nanos::from_secs(2);
 

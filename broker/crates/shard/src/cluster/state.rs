@@ -569,7 +569,7 @@ impl Controller {
             state.brokers().map(|broker| broker.id).filter(could_lead).collect();
 
         // A draining or unfit broker is chosen only as a last resort, when the leader has to step down. In addition, an
-        // unfit leader hands over to a draining broker, because an unfit leader cannot create restore points.
+        // unfit leader hands over to a draining broker, because an unfit leader is slow or cannot create restore points.
         let is_preferred = |id: &BrokerId| !state.is_draining(*id) && !unfit.contains(id);
         if others.iter().any(is_preferred) {
             others.retain(is_preferred);

@@ -102,7 +102,7 @@ impl BulkWindow {
 
         // A quiet batch delays the next window only if the batch arrives before the bulk data is durable. Otherwise a
         // steady flow of quiet batches would starve the bulk producer.
-        if flushed_end(log) < self.bulk_end {
+        if durable_or_committed_end(log) < self.bulk_end {
             self.end = log.next_lsn().next();
         }
     }
@@ -110,12 +110,12 @@ impl BulkWindow {
     /// Whether the log is durable up to the end of the window. The log can end before the window does, if the log
     /// refused the last batch or was truncated.
     fn is_flushed(&self, log: &Log) -> bool {
-        flushed_end(log) >= self.end.min(log.next_lsn())
+        durable_or_committed_end(log) >= self.end.min(log.next_lsn())
     }
 }
 
 /// The end of the entries that this disk or a quorum of followers has fsynced. A quiet record is acknowledged by whichever
 /// is faster, so a slow local disk must not hold the window closed.
-fn flushed_end(log: &Log) -> Lsn {
+fn durable_or_committed_end(log: &Log) -> Lsn {
     log.durable_end().max(log.commit_index())
 }

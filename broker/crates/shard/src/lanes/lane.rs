@@ -495,8 +495,8 @@ impl Lane {
         self.replica_context.as_ref().is_some_and(|context| !context.is_serving())
     }
 
-    /// The refusal for a batch that belongs on another broker. It names the leader that this replica knows, because a
-    /// broker with a slow disk applies the metadata about its successor late.
+    /// The refusal for a batch that belongs on another broker. It names the new leader from that leader's announcement,
+    /// because a broker with a slow disk applies metadata late, so its view may be outdated.
     pub fn redirect(&self) -> Refusal {
         let replica = self.replica_context.as_ref().and_then(|context| context.replica());
         match replica.and_then(Replica::announced_leader) {

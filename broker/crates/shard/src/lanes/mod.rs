@@ -46,7 +46,7 @@ use crate::lanes::read_ahead_loan::ReadAheadLoan;
 use crate::{Cx, LaneIndex, ShardConfig};
 
 /// How long a disk may complete no write before a leader that has to refuse appends steps down.
-const STALL_WITH_FULL_BACKLOG: Nanos = Nanos::from_millis(500);
+const STALL_MAX_WHILE_BLOCKED: Nanos = Nanos::from_millis(500);
 
 #[derive(Debug, Default)]
 pub(crate) struct Lanes {
@@ -346,12 +346,12 @@ impl Lanes {
     }
 
     /// Whether this directory's disk is stalled. A local leader detects this when its own fsyncs stall while its
-    /// followers keep completing theirs. The leader is less patient once its backlog is full, because producers then wait.
+    /// followers keep completing theirs. The timeout is shorter while the disk blocks appends.
     pub fn is_directory_stalled(&self, directory: DirectoryId) -> bool {
-        let is_silent = self.disk_delays.stalled_for(directory) >= STALL_WITH_FULL_BACKLOG;
+        let is_stalled = self.disk_delays.stalled_for(directory) >= STALL_MAX_WHILE_BLOCKED;
         self.iter()
             .filter(|lane| lane.log.config().directory == directory)
-            .any(|lane| lane.is_disk_stalled() || is_silent && lane.is_blocked_by_own_disk())
+            .any(|lane| lane.is_disk_stalled() || is_stalled && lane.is_blocked_by_own_disk())
     }
 
     /// Fails the logs of all lanes in this data directory, because its disk has failed.

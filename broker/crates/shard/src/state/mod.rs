@@ -139,12 +139,12 @@ pub(crate) struct ShardState {
     turn_order: TurnOrder,
 }
 
-/// Whether an event may have given other components work. Of the 19 events that a replicated record causes, eight
-/// normally do not, and skipping `finish_step` makes those nearly free.
+/// Whether an event may have given other components work. Many events on the produce path do not, and skipping
+/// `finish_step` makes those nearly free.
 #[derive(PartialEq, Eq)]
-enum Consequences {
+enum FollowUp {
     None,
-    Possible,
+    Needed,
 }
 
 impl ShardState {
@@ -274,12 +274,12 @@ impl ShardState {
     /// Handles one event, and everything that follows from it.
     #[inline]
     pub(crate) fn step(&mut self, cx: &mut Cx<'_>, event: Event) {
-        if self.on_event(cx, event) == Consequences::Possible {
+        if self.on_event(cx, event) == FollowUp::Needed {
             self.finish_step(cx);
         }
     }
 
-    fn on_event(&mut self, cx: &mut Cx<'_>, event: Event) -> Consequences {
+    fn on_event(&mut self, cx: &mut Cx<'_>, event: Event) -> FollowUp {
         match event {
             Event::Start => self.on_start(cx),
             Event::Opened(accepted) => {
@@ -343,11 +343,11 @@ impl ShardState {
             Event::Woken => self.on_woken(cx),
             Event::Stop => self.on_stop(cx),
         }
-        Consequences::Possible
+        FollowUp::Needed
     }
 
     /// A completed send frees memory and space in its connection's queue. Usually nothing is waiting for either.
-    fn on_sent(&mut self, cx: &Cx<'_>, conn: Conn) -> Consequences {
+    fn on_sent(&mut self, cx: &Cx<'_>, conn: Conn) -> FollowUp {
         self.connections.sessions_mut().on_sent(conn);
 
         // A lane stays active for as long as it has entries that a link could not take.
@@ -356,7 +356,7 @@ impl ShardState {
             || !self.intake.claims().is_empty()
             || self.connections.pacing().has_work(cx)
             || self.lifecycle.is_stopping();
-        if is_awaited { Consequences::Possible } else { Consequences::None }
+        if is_awaited { FollowUp::Needed } else { FollowUp::None }
     }
 
     fn on_journal_disk(
@@ -364,7 +364,7 @@ impl ShardState {
         cx: &mut Cx<'_>,
         directory: DirectoryId,
         done: DiskDone,
-    ) -> Consequences {
+    ) -> FollowUp {
         if !self.lanes.on_journal_disk(cx, directory, done) {
             tracing::error!(directory = directory.0, "the redo journal cannot be written");
             self.fail_directory_everywhere(cx, directory);
@@ -372,8 +372,8 @@ impl ShardState {
 
         // If the journal has only gone from its write to its fsync, no lane has changed.
         match self.lanes.journals().get(directory).is_some_and(RedoJournal::is_flushing) {
-            true => Consequences::None,
-            false => Consequences::Possible,
+            true => FollowUp::None,
+            false => FollowUp::Needed,
         }
     }
 

@@ -12,7 +12,7 @@ pub struct DelaySample {
     pub cpu: Option<Nanos>,
     /// The mean time to make a write durable, or `None` if there was nothing to write.
     pub disk: Option<Nanos>,
-    /// Whether a leader has stepped down because its disk was stalled while its followers' disks were not.
+    /// Whether a leader has found its disk stalled while its followers' disks were not.
     pub has_disk_stalled: bool,
     /// Bytes of entries that were sent to or received from other brokers.
     pub replicated_bytes: u64,

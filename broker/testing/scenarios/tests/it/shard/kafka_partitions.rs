@@ -11,13 +11,13 @@ use corelog_sim::scene::{Client, World, batch, kafka_produce, produce, topic_cre
 
 use super::timestamps::stamped;
 
-fn ask<R: Api>(world: &mut World, shard: usize, request: &R, version: i16) -> Client {
+pub(super) fn ask<R: Api>(world: &mut World, shard: usize, request: &R, version: i16) -> Client {
     let client = world.connect_kafka(shard);
     world.send(client, &encode_request(request, version, 7, "test"));
     client
 }
 
-fn response<R: Api>(world: &mut World, client: Client, version: i16) -> R::Response {
+pub(super) fn response<R: Api>(world: &mut World, client: Client, version: i16) -> R::Response {
     let bytes = world.take_bytes(client);
     world.hang_up(client);
     decode_response::<R>(bytes.get(4..).expect("a response"), version).unwrap().1

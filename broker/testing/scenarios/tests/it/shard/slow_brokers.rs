@@ -3,6 +3,7 @@
 use corelog_base::io::time::Nanos;
 use corelog_health::observation::Depth;
 use corelog_health::report::{Fault, SlowCause};
+use corelog_kafka::message::MetadataRequest;
 use corelog_protocol::Durability;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Offsets, OffsetsQuery, OffsetsReply};
@@ -10,6 +11,7 @@ use corelog_shard::event::Event;
 use corelog_sim::cluster::{Cluster, number};
 
 use super::follower_fetch::read;
+use super::kafka_partitions::{ask, response};
 use super::replication::{LANE, begun, begun_as, has, leader, level_of, send};
 use super::world::{batch, produce};
 
@@ -171,6 +173,40 @@ fn slow_broker_hands_over_its_lanes_and_the_metadata_until_it_has_recovered() {
         assert_eq!(lanes_led(&cluster, slow), 1);
         assert_eq!(degraded(&mut cluster, slow), []);
     }
+}
+
+#[test]
+fn slow_broker_refers_kafka_admin_clients_to_another_broker() {
+    let (mut cluster, partition) = begun();
+    let controller_id = |cluster: &mut Cluster| {
+        let client = ask(cluster.world(0), 0, &MetadataRequest::default(), 12);
+        cluster.pass(Nanos::from_secs(1));
+        response::<MetadataRequest>(cluster.world(0), client, 12).controller_id
+    };
+    assert_eq!(controller_id(&mut cluster), 1);
+    cluster.world(0).flush_time = Nanos::from_millis(60);
+    load(&mut cluster, partition, 12);
+    assert_eq!(controller_id(&mut cluster), 2);
+}
+
+#[test]
+fn new_leader_waits_for_followers_that_take_over_a_second_to_accept_its_epoch() {
+    // With five brokers, the metadata has a quorum without the two slow ones.
+    let mut cluster = Cluster::with(&[1; 5], |config| config.log.lanes_per_shard = 1);
+    cluster.pass(Nanos::from_secs(3));
+    let topic = cluster.create_topic("t", 5, None, Nanos::from_secs(1));
+    let partition = topic.places.iter().find(|place| place.lane == LANE).unwrap().partition;
+    for replica in cluster.shard(0).view().lane(LANE).unwrap().replicas[1..].to_vec() {
+        cluster.world(replica.broker.0 as usize - 1).flush_time = Nanos::from_millis(1_200);
+    }
+
+    cluster.kill(0);
+    cluster.restart(0);
+    cluster.pass(Nanos::from_secs(40));
+    let to = leader(&cluster, 0).expect("a leader").0 as usize - 1;
+    let sent = send(&mut cluster, to, partition, Durability::QuorumDurable);
+    cluster.pass(Nanos::from_secs(5));
+    assert_eq!(level_of(&mut cluster, to, sent), Durability::QuorumDurable);
 }
 
 #[test]
