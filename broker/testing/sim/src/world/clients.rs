@@ -11,7 +11,7 @@ use corelog::{Durability, Error};
 
 use super::machine::address;
 use super::network::host_name;
-use super::plan::Theme;
+use super::plan::{QUIET_START, Theme};
 use super::streams::{Owner, Protocol};
 use super::{Action, WALL_START_MS, World};
 use crate::check::history::PartitionRef;
@@ -45,7 +45,10 @@ impl World {
         // operator may have removed some brokers. That includes the supervisor, which only connects then.
         let brokers = self.plan.brokers;
         let connects_at_end = self.ending.has_begun() || matches!(role, Role::Supervisor);
-        let known = if self.random.chance(1, 4) && !connects_at_end { 1 } else { brokers };
+        // So do clients that join a running cluster with a spare broker, because their one broker might be removed.
+        let may_miss_broker = brokers > self.plan.replicas && self.now > QUIET_START;
+        let needs_all = connects_at_end || may_miss_broker;
+        let known = if self.random.chance(1, 4) && !needs_all { 1 } else { brokers };
         let first_of = if known == 1 { self.plan.first() } else { brokers };
         let first = self.random.below(first_of as u64) as usize;
         let known = (0..known).map(|step| (first + step) % brokers);
