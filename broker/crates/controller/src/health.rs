@@ -12,6 +12,8 @@ use super::state::State;
 /// After a broker reports that it is draining, it counts as draining for this long. Lane leaders resend their transfer
 /// offers about every 100 ms.
 const DRAINING_VALID_FOR: Nanos = Nanos::from_secs(1);
+/// How long a controller that has become unfit leaves its lanes' transfers to its successor.
+const CONTROLLER_TRANSFER_WAIT: Nanos = Nanos::from_secs(2);
 
 /// The health of all brokers. Every broker records contacts, so that a new controller leader already knows when each
 /// broker was last heard from.
@@ -32,6 +34,8 @@ pub struct BrokerHealth {
     draining_since: BTreeMap<BrokerId, Monotonic>,
     /// Brokers that are slow or flapping, or have a faulty clock or bucket access.
     unfit: Vec<BrokerId>,
+    /// When this broker itself became unfit, if it is.
+    own_unfit_since: Option<Monotonic>,
 }
 
 impl BrokerHealth {
@@ -44,6 +48,7 @@ impl BrokerHealth {
             lag: MetadataLag::default(),
             draining_since: BTreeMap::new(),
             unfit: Vec::new(),
+            own_unfit_since: None,
         }
     }
 
@@ -71,8 +76,15 @@ impl BrokerHealth {
         self.draining_since.insert(broker, now);
     }
 
-    pub fn set_unfit(&mut self, brokers: &[BrokerId]) {
+    pub fn set_unfit(&mut self, brokers: &[BrokerId], now: Monotonic) {
         brokers.clone_into(&mut self.unfit);
+        self.own_unfit_since =
+            self.own_unfit_since.or(Some(now)).filter(|_| self.is_unfit(self.me));
+    }
+
+    /// True if this broker became unfit a moment ago, so that another broker is probably about to become the controller.
+    pub(super) fn is_awaiting_next_controller(&self, now: Monotonic) -> bool {
+        self.own_unfit_since.is_some_and(|since| now < since + CONTROLLER_TRANSFER_WAIT)
     }
 
     /// True if the broker should lead only where no other broker can.

@@ -372,6 +372,11 @@ impl LaneSupervision {
         let offer = self.reports.offer.take().filter(|offer| offer.from == leader)?;
         let is_unfit = inputs.brokers.is_unfit(leader.broker);
 
+        // Producers are paused for several metadata commits, each of which would wait for a slow controller's disk.
+        if !offer.is_draining && inputs.brokers.is_awaiting_next_controller(inputs.now) {
+            return None;
+        }
+
         // The leader may not know that the preferred leader is flapping, for example if only its link to the controller is.
         let is_held_back = |to: BrokerId| {
             !offer.is_draining && to == lane.preferred_leader() && inputs.brokers.is_unfit(to)

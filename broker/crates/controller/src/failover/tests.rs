@@ -514,7 +514,7 @@ fn lane_does_not_return_to_a_preferred_leader_that_only_the_controller_knows_to_
     cluster.hear(&[2, 3], 10);
     cluster.report(2, stepped_down(LaneId(2), 1), 10);
     cluster.run(10);
-    cluster.failover.brokers.set_unfit(&[BrokerId(2)]);
+    cluster.failover.brokers.set_unfit(&[BrokerId(2)], ms(10));
     cluster.answer(3, 2, 2, 1, 10);
     cluster.answer(2, 2, 2, 1, 10);
     cluster.run(10);
@@ -527,14 +527,26 @@ fn lane_does_not_return_to_a_preferred_leader_that_only_the_controller_knows_to_
         cluster.run(20)
     };
     assert_eq!(offer_return(&mut cluster), 0);
-    cluster.failover.brokers.set_unfit(&[]);
+    cluster.failover.brokers.set_unfit(&[], ms(20));
     assert_eq!(offer_return(&mut cluster), 1);
+}
+
+#[test]
+fn unfit_controller_transfers_its_lanes_only_if_no_successor_takes_over() {
+    let mut cluster = Cluster::led();
+    cluster.failover.brokers.set_unfit(&[ME], ms(0));
+    let transfers = [1_900, 2_000].map(|at| {
+        cluster.hear(&[2, 3], at);
+        cluster.report(1, offered(LaneId(1), vec![BrokerId(2)], false), at);
+        cluster.run(at)
+    });
+    assert_eq!(transfers, [0, 1]);
 }
 
 #[test]
 fn draining_broker_does_not_keep_retrying_an_unfit_target() {
     let mut cluster = Cluster::led();
-    cluster.failover.brokers.set_unfit(&[BrokerId(3)]);
+    cluster.failover.brokers.set_unfit(&[BrokerId(3)], ms(0));
     let mut attempts_at = Vec::new();
     for at in (100..40_000).step_by(100) {
         cluster.hear(&[2, 3], at);

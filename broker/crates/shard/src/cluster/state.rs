@@ -195,8 +195,9 @@ impl Controller {
 
     /// Sets the brokers that should lead lanes only if no other broker can.
     pub fn set_unfit(&mut self, brokers: &[BrokerId]) {
+        let now = self.time();
         if let Some(supervisor) = &mut self.supervisor {
-            supervisor.failover.brokers.set_unfit(brokers);
+            supervisor.failover.brokers.set_unfit(brokers, now);
         }
     }
 
