@@ -209,7 +209,7 @@ groups:
           runbook: operating/findings.md#log_lines_dropped
       - alert: CorelogBrokerFlapping
         expr: max by (job) (corelog_health_findings{condition="broker_flapping"}) > 0
-        for: 1m
+        for: 0m
         labels: { severity: warning }
         annotations:
           summary: "A broker fails repeatedly. Run `corelog cluster status` for the next step."

@@ -40,8 +40,9 @@ impl Cause {
             Self::Election => (
                 "election",
                 "The lane had no leader, and producers waited for the next one.",
-                "Find the broker that failed with `corelog cluster status`. Stop brokers with SIGTERM, which \
-                 transfers their leaderships first. A lower `cluster.detect_ms` finds dead hosts sooner.",
+                "Find the broker that failed, or that handed over because it is slow, with `corelog cluster status`. \
+                 Stop brokers with SIGTERM, which transfers their leaderships first. If a host has died, a lower \
+                 `cluster.detect_ms` finds that out sooner.",
             ),
             Self::MemoryPressure => (
                 "memory pressure",

@@ -20,7 +20,7 @@ pub fn apply(cx: &mut Evaluation<'_>) {
                     add_slow(cx, id, cause, delay_us, majority_delay_us);
                 }
                 Fault::BrokerFlapping { broker, failures, wait_seconds } => {
-                    add_flapping(cx, broker, id, failures, wait_seconds);
+                    add_flapping(cx, broker, broker == id, failures, wait_seconds);
                 }
                 Fault::DetectTooShort { broker, round_trip_ms, detect_ms } => {
                     farthest = farthest.max(Some((round_trip_ms, id, broker, detect_ms)));
@@ -77,32 +77,31 @@ fn add_slow(
     cx.add(Condition::BrokerSlow, id, summary, &advice);
 }
 
-/// If the broker is its own `reporter`, the failures were not crashes.
+/// `is_own_report` means that the broker has counted the failures itself, so they were not crashes.
 fn add_flapping(
     cx: &mut Evaluation<'_>,
     id: BrokerId,
-    reporter: BrokerId,
+    is_own_report: bool,
     failures: u32,
     wait_seconds: u64,
 ) {
-    let (failure, advice) = match id == reporter {
+    let (failure, advice) = match is_own_report {
         true => (
             "stalled or slowed down",
-            "check its disk first; its log names the cause of each slow period".to_owned(),
+            "check its disk first; its log names the cause of each slow period",
         ),
         false => (
             "crashed or become unreachable",
-            format!(
-                "read its log, check its host for out-of-memory kills and pauses, and check the network between it and broker {reporter}"
-            ),
+            "read its log from before its latest start, and check its host for out-of-memory kills, pauses and \
+             broken links to other brokers",
         ),
     };
     let summary = format!(
-        "{} is flapping: it has {failure} {failures} times recently, and may lead again after {} without a failure",
+        "{} is flapping: it has {failure} {failures} times recently, and may lead again in {} unless it fails again",
         cx.broker(id),
         duration(wait_seconds)
     );
-    cx.add(Condition::BrokerFlapping, id, summary, &advice);
+    cx.add(Condition::BrokerFlapping, id, summary, advice);
 }
 
 fn milliseconds(micros: u64) -> String {

@@ -62,7 +62,7 @@ impl Cluster<'_> {
             json!({ "broker": broker.0, "is_safe": true, "depends_on_degraded": depends_on });
         let verdict = match depends_on.is_empty() {
             true => "no quorum depends on it",
-            false => "every quorum survives, but only with a slow or flapping broker",
+            false => "every quorum survives, but would then depend on a slow or flapping broker",
         };
         self.output.result(&result, |_| format!("broker {broker} can stop: {verdict}"))
     }
