@@ -196,7 +196,8 @@ fn new_leader_waits_for_followers_that_take_over_a_second_to_accept_its_epoch() 
     cluster.pass(Nanos::from_secs(3));
     let topic = cluster.create_topic("t", 5, None, Nanos::from_secs(1));
     let partition = topic.places.iter().find(|place| place.lane == LANE).unwrap().partition;
-    for replica in cluster.shard(0).view().lane(LANE).unwrap().replicas[1..].to_vec() {
+    let replicas = cluster.shard(0).view().lane(LANE).unwrap().replicas.clone();
+    for replica in &replicas[1..] {
         cluster.world(replica.broker.0 as usize - 1).flush_time = Nanos::from_millis(1_200);
     }
 
