@@ -311,16 +311,19 @@ impl Disks {
 
     /// Copies of a compacted batch are compared by record: each must contain all of the original's records that may not
     /// be removed.
-    fn is_compacted(known: &Known, header: &EntryHeader, body: &[u8], expired: &Expired) -> bool {
+    fn is_compacted(
+        known: &Known,
+        header: &EntryHeader,
+        body: &[u8],
+        may_be_removed: impl Fn(u64) -> bool,
+    ) -> bool {
         let (kept, all) = (Content::of(header, body).records, &known.content.records);
         let EntryHeader { body_len, body_crc, offsets, .. } = known.header;
         known.header == EntryHeader { body_len, body_crc, ..*header }
             && all.len() == offsets as usize
             && kept.len() < all.len()
             && kept.iter().all(|record| all.contains(record))
-            && all.iter().all(|it| {
-                kept.contains(it) || expired.may_be_compacted(header.partition, it.offset)
-            })
+            && all.iter().all(|record| kept.contains(record) || may_be_removed(record.offset))
     }
 
     /// Records an entry that is durable somewhere or was sent. It must be the only entry with its epoch and LSN, apart
@@ -342,7 +345,12 @@ impl Disks {
             }
             Slot::Occupied(slot) => {
                 self.compared += 1;
-                if slot.get().id != id && Self::is_compacted(slot.get(), header, body, expired) {
+                // As for a gap, the removal cannot be judged once the committed entries are no longer known.
+                let may_be_removed =
+                    |offset| self.is_damaged || expired.may_be_compacted(header.partition, offset);
+                if slot.get().id != id
+                    && Self::is_compacted(slot.get(), header, body, may_be_removed)
+                {
                     self.originals.insert(id, slot.get().id);
                     return Ok(());
                 }
