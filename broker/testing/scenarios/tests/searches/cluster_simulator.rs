@@ -94,7 +94,14 @@ fn client_of_a_lone_broker_follows_its_partitions_into_the_cluster() {
 #[test]
 fn records_that_imitate_the_log_are_never_taken_for_it() {
     let mut counts = Counts::default();
-    for seed in FIRST + 924..FIRST + 936 {
+    let is_covered = |counts: &Counts| {
+        corelog_sim::world::coverage::FORGER.iter().all(|name| counts.get(name) > 0)
+    };
+    // Some situations are rare, and any change to the workloads moves them to other seeds.
+    for (run_count, seed) in (FIRST + 924..FIRST + 1_224).enumerate() {
+        if run_count >= 12 && is_covered(&counts) {
+            break;
+        }
         let brokers = if seed.is_multiple_of(4) { 3 } else { 1 };
         let plan = Plan::draw(seed, brokers, length_default(brokers)).with_forger();
         let outcome = run_plan(plan, Bug::None, false);
