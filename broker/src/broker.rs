@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use corelog_driver::audit::{AuditEvent, ChangeDescription};
 use corelog_driver::config::Config;
+use corelog_driver::empty_start::{self, EmptyStart};
 use corelog_driver::monitor::Monitor;
 use corelog_driver::{Driver, HousekeepingPin, StartError};
 
@@ -24,12 +25,25 @@ pub struct Broker {
 
 impl Broker {
     /// Starts a broker and returns when all its shards have recovered and accept connections. If the broker's own host
-    /// name does not resolve, waits until it does.
+    /// name does not resolve, waits until it does. An empty broker with `bucket.url` also waits until it can join
+    /// a cluster, form one or restore one.
     ///
     /// # Errors
     /// If the host, the configuration or a data directory prevents startup. Nothing is left running in that case.
     pub fn start(mut config: Config) -> Result<Self, StartError> {
         corelog_driver::await_own_number(&mut config)?;
+        if empty_start::before_start(&config)? == EmptyStart::Proceed {
+            let broker = Self::launch(config.clone())?;
+            if empty_start::after_start(&config, &broker)? == EmptyStart::Proceed {
+                return Ok(broker);
+            }
+            broker.abort();
+        }
+        empty_start::restore_from_settings(&config)?;
+        Self::launch(config)
+    }
+
+    fn launch(mut config: Config) -> Result<Self, StartError> {
         let prepared = corelog_driver::prepare(&config)?;
         if config.admin.cluster_name.is_empty() {
             config.admin.cluster_name = format!("cluster {:08x}", prepared.cluster().0 >> 96);

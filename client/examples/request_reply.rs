@@ -44,7 +44,7 @@ async fn call(client: &AsyncClient) -> Outcome {
         reply.accept();
     }
     replies.close().await?;
-    Ok(client.admin().delete_topic(&inbox).await?)
+    Ok(client.admin().delete_and_purge_topic(&inbox).await?)
 }
 
 pub fn main() -> Outcome {

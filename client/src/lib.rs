@@ -42,10 +42,11 @@ mod unreachable;
 pub use corelog_protocol::batch::{BatchError, Compression, Header};
 pub use corelog_protocol::compression::{PackFault, UNPACKED_BYTES_MAX, pack_batch, unpack_batch};
 pub use corelog_protocol::ids::{BrokerId, LaneId, Offset, ShardId, TopicId};
+pub use corelog_protocol::jumps::Jumps;
 pub use corelog_protocol::message::{
     AccountUse, BrokerPlace, Brokers, Cleanup, CleanupChanges, CleanupPolicy, ClientConnection,
-    ClientListReply, ConfigAction, ConfigChange, DirectorySpace, Disturbance, NoEffect,
-    PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters, SlowOutcome,
+    ClientListReply, ConfigAction, ConfigChange, DeletedTopicSummary, DirectorySpace, Disturbance,
+    NoEffect, PARTITIONS_PER_TOPIC_MAX, PartitionPlace, ReplicaPlace, ShardCounters, SlowOutcome,
     SlowRequest, SlowRequestsReply, SpaceReply, StatusReply, TopicChanges, TopicConfig, TopicInfo,
     TopicSettings, TopicSpace, TopicSummary,
 };

@@ -10,7 +10,7 @@ use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId};
+use corelog_protocol::ids::{Epoch, LaneId, Lsn, NameTag, Offset, PartitionId};
 use corelog_protocol::message::{Encoder, Fetch, FetchPartition, FetchReply, FetchedPartition};
 use corelog_protocol::produce::{Produce, ProduceAck, StageTimes};
 
@@ -55,6 +55,7 @@ fn main() {
     println!("{:<44} {:>9}", "", "ns");
     let produce = Produce {
         partition: PartitionId(7),
+        name_tag: NameTag::UNSTATED,
         timeout_ms: 1000,
         durability: Durability::QuorumDurable,
         want_stages: true,

@@ -177,6 +177,47 @@ pub struct Position {
     pub end: Lsn,
 }
 
+/// Tells a broker under which of a topic's names a producer knows the topic.
+///
+/// A topic keeps its partition ids when it is undeleted under another name. Without the tag, a producer that was idle
+/// meanwhile would write to the renamed topic instead of the one that now has the name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct NameTag(u8);
+
+impl NameTag {
+    /// The default value, which matches every name.
+    pub const UNSTATED: Self = Self(0);
+    /// The highest tag. A `Produce` has three bits for it.
+    const MAX: u8 = 7;
+
+    /// The tag of a topic that has been renamed this many times.
+    #[must_use]
+    pub const fn after_renames(renames: u8) -> Self {
+        Self(1 + renames % Self::MAX)
+    }
+
+    /// Whether a batch with this tag is meant for a topic whose tag is `current`.
+    #[must_use]
+    #[inline]
+    pub const fn matches(self, current: Self) -> bool {
+        self.0 == 0 || self.0 == current.0
+    }
+
+    /// Reads the number on the wire. Returns `None` if it is above 7.
+    #[must_use]
+    #[inline]
+    pub const fn from_wire(number: u8) -> Option<Self> {
+        if number <= Self::MAX { Some(Self(number)) } else { None }
+    }
+
+    /// Returns the number on the wire.
+    #[must_use]
+    #[inline]
+    pub const fn to_wire(self) -> u8 {
+        self.0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

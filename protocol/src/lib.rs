@@ -51,6 +51,7 @@ pub mod error_code;
 pub mod frame;
 mod generated;
 pub mod ids;
+pub mod jumps;
 mod layout;
 pub mod lost;
 pub mod malformed;

@@ -7,7 +7,7 @@
 use crate::batch::{BATCH_HEADER_BYTES, PRODUCER_EPOCH_MAX, SEQUENCE_MAX};
 use crate::durability::Durability;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
-use crate::ids::{Epoch, Offset, PartitionId};
+use crate::ids::{Epoch, NameTag, Offset, PartitionId};
 use crate::layout::{i64_at, put, u16_at, u32_at, u64_at};
 use crate::malformed::MalformedError;
 
@@ -30,6 +30,8 @@ pub struct Produce {
     /// Epoch and sequence of the earlier attempt, if they differ from those of the batch. Set only together with
     /// `sent_before`.
     pub former: Option<PreviousSequence>,
+    /// The tag from the topic's description.
+    pub name_tag: NameTag,
 }
 
 /// Producer epoch and sequence under which a batch may already be in the log.
@@ -53,6 +55,8 @@ const HAS_FORMER: u8 = 4;
 const HAS_OLDER: u8 = 8;
 /// Bit 4 of the flags of a `Produce`.
 const CHECK_DELAYS: u8 = 16;
+/// Bits 5 to 7 of the flags of a `Produce` are the name tag.
+const NAME_TAG_SHIFT: u8 = 5;
 
 impl Produce {
     /// Length of the control part. A multiple of 8, so it has no padding.
@@ -69,6 +73,7 @@ impl Produce {
             check_delays: false,
             sent_before: false,
             former: None,
+            name_tag: NameTag::UNSTATED,
         }
     }
 
@@ -84,7 +89,8 @@ impl Produce {
         bytes[8] = self.durability.to_wire();
         bytes[9] = if self.want_stages { WANT_STAGES } else { 0 }
             | if self.check_delays { CHECK_DELAYS } else { 0 }
-            | if self.sent_before { SENT_BEFORE } else { 0 };
+            | if self.sent_before { SENT_BEFORE } else { 0 }
+            | self.name_tag.to_wire() << NAME_TAG_SHIFT;
         if let Some(former) = self.former {
             bytes[9] |= HAS_FORMER | if former.has_older { HAS_OLDER } else { 0 };
             put(&mut bytes, 10, former.epoch.to_le_bytes());
@@ -129,9 +135,7 @@ impl Produce {
             return Err(MalformedError::new("produce: durability"));
         };
         let (sent_before, has_former) = (bytes[9] & SENT_BEFORE != 0, bytes[9] & HAS_FORMER != 0);
-        if bytes[9] & !(WANT_STAGES | SENT_BEFORE | HAS_FORMER | HAS_OLDER | CHECK_DELAYS) != 0
-            || has_former && !sent_before
-        {
+        if has_former && !sent_before {
             return Err(MalformedError::new("produce: flags"));
         }
         let former = PreviousSequence {
@@ -153,6 +157,7 @@ impl Produce {
             check_delays: bytes[9] & CHECK_DELAYS != 0,
             sent_before,
             former: has_former.then_some(former),
+            name_tag: NameTag::from_wire(bytes[9] >> NAME_TAG_SHIFT).unwrap_or_default(),
         })
     }
 }
@@ -320,7 +325,7 @@ mod tests {
     #[test]
     fn layout_equals_the_flatbuffers_schema() {
         assert_eq!(size_of::<wire::Produce>(), Produce::CONTROL_BYTES);
-        for flags in [0, 1, 2, 3, 6, 7, 14, 16] {
+        for flags in [0, 1, 2, 3, 6, 7, 14, 16, 32, 0xe1] {
             let former = PreviousSequence {
                 epoch: 0x0a09,
                 sequence: 0x0e0d_0c0b,
@@ -335,6 +340,7 @@ mod tests {
                 check_delays: flags & 16 != 0,
                 sent_before: flags & 2 != 0,
                 former,
+                name_tag: NameTag::from_wire(flags >> 5).unwrap(),
             };
             let (epoch, sequence) = former.map_or((0, 0), |it| (it.epoch, it.sequence));
             let theirs = wire::Produce::new(0x0403_0201, 0x0807_0605, 2, flags, epoch, sequence);
@@ -379,11 +385,10 @@ mod tests {
             check_delays: false,
             sent_before: false,
             former: None,
+            name_tag: NameTag::UNSTATED,
         }
         .encode();
-        for (at, value) in
-            [(8, 5), (8, 255), (9, 4), (9, 8), (9, 0x80), (10, 1), (11, 1), (12, 1), (15, 1)]
-        {
+        for (at, value) in [(8, 5), (8, 255), (9, 4), (9, 8), (10, 1), (11, 1), (12, 1), (15, 1)] {
             let mut bytes = sound;
             bytes[at] = value;
             assert!(Produce::decode(&bytes).is_err(), "byte {at} = {value}");

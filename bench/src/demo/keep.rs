@@ -26,7 +26,7 @@ pub fn run(brokers: &mut Brokers, interrupt: &Interrupt) -> Result<()> {
     let admin = client.admin().timeout(REQUEST_TIME_MAX);
     // Delete the verification topics. Their records are random bytes, and would only obscure the shop's records.
     for topic in admin.list_topics()?.iter().filter(|topic| topic.name.starts_with("bench-")) {
-        admin.delete_topic(&topic.name)?;
+        admin.delete_and_purge_topic(&topic.name)?;
     }
     shop::create_topics(&admin)?;
 

@@ -82,7 +82,7 @@ fn administer(address: SocketAddr, prefix: String) -> Result<Operation> {
         admin.cluster()?;
         admin.list_groups()?;
         admin.create_topic(&topic, 1)?;
-        admin.delete_topic(&topic)?;
+        admin.delete_and_purge_topic(&topic)?;
         Ok(0)
     }))
 }

@@ -11,7 +11,8 @@ image:
 
 # The Secret whose entry `cluster.key` is the file from `corelogd init`. Empty: RELEASE-key.
 keySecret: ""
-# 32 hexadecimal digits. Empty: derived from the namespace and the release. Never change it: the volumes belong to this id.
+# 32 hexadecimal digits. Empty: derived from the namespace and the release. The volumes belong to this id, so change it
+# only for a restore.
 clusterId: ""
 
 # Cores of each broker, and so its shards. They are also the container's CPU limit.
@@ -35,8 +36,13 @@ storage:
   # It must provide ext4 or XFS. Empty: the default class.
   className: ""
 
-# Credentials for the bucket of `corelog bucket attach`. One of the two is enough.
 bucket:
+  # For tiered storage and backups, such as s3://company/corelog. The cluster attaches it automatically. Brokers that have
+  # lost all their volumes then wait, instead of forming an empty cluster.
+  url: ""
+  # true: if all brokers are empty, restore the newest restore point. This happens once for each clusterId, so set a new one.
+  restore: false
+  # Credentials. One of the following two is enough.
   # A Secret whose entries become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   secret: ""
   # An existing service account for the pods, to which your provider has given a role.
@@ -54,6 +60,12 @@ oneBrokerPerNode: true
 nodeSelector: {}
 tolerations: []
 podAnnotations: {}
+podLabels: {}
+priorityClassName: ""
+
+# Further volumes of the pods and their mounts in the broker's container, such as a shared file system for a file:// bucket.
+extraVolumes: []
+extraVolumeMounts: []
 
 networkPolicy:
   # A second barrier beside the login: only pods of this namespace and of those below may connect.

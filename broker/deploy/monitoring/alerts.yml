@@ -4,315 +4,38 @@ groups:
   # Every broker evaluates the whole cluster, so `max` gives one alert per cluster.
   - name: corelog-health
     rules:
-      - alert: CorelogDirectoryFailed
-        expr: max by (job) (corelog_health_findings{condition="directory_failed"}) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: "A data directory has failed. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#directory_failed
-      - alert: CorelogDiskFull
-        expr: max by (job) (corelog_health_findings{condition="disk_full"}) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: "A disk is full. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#disk_full
-      - alert: CorelogQuorumLost
-        # A broker that is cut off knows nothing about the others. The quorum is lost only if all that answer are cut off.
-        expr: max by (job) (corelog_health_findings{condition="quorum_lost"}) > 0 or min by (job) (corelog_health_findings{condition="broker_cut_off"}) > 0
+      - alert: CorelogCritical
+        # A broker that is cut off knows nothing about the others. That is critical only if all that answer are cut off.
+        expr: >-
+          max by (job, condition) (corelog_health_findings{condition=~"cluster_superseded|directory_failed|disk_full|quorum_lost|bucket_damaged|data_lost|certificate_expired"}) > 0
+          or min by (job, condition) (corelog_health_findings{condition="broker_cut_off"}) > 0
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "A quorum is lost. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#quorum_lost
-      - alert: CorelogBrokerCutOff
-        expr: max by (job, instance) (corelog_health_findings{condition="broker_cut_off"}) > 0
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: "{{ $labels.instance }} reaches no majority of the brokers. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#broker_cut_off
-      - alert: CorelogDataLost
-        expr: max by (job) (corelog_health_findings{condition="data_lost"}) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: "Records are lost. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#data_lost
-      - alert: CorelogBrokerNotReady
-        expr: max by (job) (corelog_health_findings{condition="broker_not_ready"}) > 0
+          summary: "The cluster has the critical problem {{ $labels.condition }}. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#{{ $labels.condition }}
+      - alert: CorelogDegraded
+        # Matches all other health checks, including those of later releases.
+        expr: >-
+          max by (job, condition) (corelog_health_findings{
+            condition!~"cluster_superseded|directory_failed|disk_full|quorum_lost|bucket_damaged|data_lost|certificate_expired",
+            condition!~"data_repairing|broker_flapping|freed_early|audit_dropped|log_lines_dropped|connections_refused|producers_evicted|group_lost_records|queue_lost_jobs"
+          }) > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A broker has not joined the cluster, or is out of date. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#broker_not_ready
-      - alert: CorelogBrokerUnreachable
-        expr: max by (job) (corelog_health_findings{condition="broker_unreachable"}) > 0
-        for: 2m
+          summary: "The cluster has had the problem {{ $labels.condition }} for five minutes. Run `corelog cluster status` for the next step."
+          runbook: operating/findings.md#{{ $labels.condition }}
+      - alert: CorelogIncident
+        # These health checks report an event, and may clear before anyone has looked.
+        expr: >-
+          max by (job, condition) (max_over_time(corelog_health_findings{
+            condition=~"data_repairing|broker_flapping|freed_early|audit_dropped|log_lines_dropped|connections_refused|producers_evicted|group_lost_records|queue_lost_jobs"
+          }[5m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: "A broker is unreachable. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#broker_unreachable
-      - alert: CorelogQuorumAtRisk
-        expr: max by (job) (corelog_health_findings{condition="quorum_at_risk"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "One more failure loses a quorum. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#quorum_at_risk
-      - alert: CorelogReplicaMissing
-        expr: max by (job) (corelog_health_findings{condition="replica_missing"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "A replica is missing. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#replica_missing
-      - alert: CorelogHealingStopped
-        expr: max by (job) (corelog_health_findings{condition="healing_stopped"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "The cluster cannot rebuild lost replicas by itself. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#healing_stopped
-      - alert: CorelogTooFewReplicas
-        expr: max by (job) (corelog_health_findings{condition="too_few_replicas"}) > 0
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: "Lanes have fewer copies than the brokers allow. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#too_few_replicas
-      - alert: CorelogReplicaBehind
-        expr: max by (job) (corelog_health_findings{condition="replica_behind"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "A replica is far behind. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#replica_behind
-      - alert: CorelogClusterSuperseded
-        expr: max by (job) (corelog_health_findings{condition="cluster_superseded"}) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: "Another cluster has taken this cluster's bucket over. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#cluster_superseded
-      - alert: CorelogBucketDamaged
-        expr: max by (job) (corelog_health_findings{condition="bucket_damaged"}) > 0
-        labels: { severity: critical }
-        annotations:
-          summary: "Objects in the bucket are missing or corrupt. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#bucket_damaged
-      - alert: CorelogBucketReadOnly
-        expr: max by (job) (corelog_health_findings{condition="bucket_read_only"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "The cluster has lost its claim on the bucket, and takes no restore points. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#bucket_read_only
-      - alert: CorelogBucketFailing
-        expr: max by (job) (corelog_health_findings{condition="bucket_failing"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "Requests to the bucket fail. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#bucket_failing
-      - alert: CorelogRestorePointOld
-        expr: max by (job) (corelog_health_findings{condition="restore_point_old"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "The newest restore point is too old. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#restore_point_old
-      - alert: CorelogDiskNearlyFull
-        expr: max by (job) (corelog_health_findings{condition="disk_nearly_full"}) > 0
-        for: 2m
-        labels: { severity: warning }
-        annotations:
-          summary: "A disk is nearly full. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#disk_nearly_full
-      - alert: CorelogDataRepairing
-        expr: max by (job) (max_over_time(corelog_health_findings{condition="data_repairing"}[5m])) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "A disk has returned corrupt data. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#data_repairing
-      - alert: CorelogClockOff
-        expr: max by (job) (corelog_health_findings{condition="clock_off"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "The clock of a broker is wrong. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#clock_off
-      - alert: CorelogCertificateExpired
-        expr: max by (job) (corelog_health_findings{condition="certificate_expired"}) > 0
-        for: 5m
-        labels: { severity: critical }
-        annotations:
-          summary: "A certificate has expired, or will within a day. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#certificate_expired
-      - alert: CorelogCertificateExpiring
-        expr: max by (job) (corelog_health_findings{condition="certificate_expiring"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "A certificate expires soon. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#certificate_expiring
-      - alert: CorelogListenerMissing
-        expr: max by (job) (corelog_health_findings{condition="listener_missing"}) > 0
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: "A broker lacks a listener that others have. Run `corelog cluster status` for its name."
-          runbook: operating/findings.md#listener_missing
-      - alert: CorelogPoolMissing
-        expr: max by (job) (corelog_health_findings{condition="pool_missing"}) > 0
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: "A broker runs lanes outside their pool. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#pool_missing
-      - alert: CorelogPoolNotIsolated
-        expr: max by (job) (corelog_health_findings{condition="pool_not_isolated"}) > 0
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: "A pool depends on a shared core or disk. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#pool_not_isolated
-      - alert: CorelogNamingNotInForce
-        expr: max by (job) (corelog_health_findings{condition="naming_not_in_force"}) > 0
-        for: 15m
-        labels: { severity: warning }
-        annotations:
-          summary: "A new `tls.principal` is not in force. Run `corelog cluster status` for the reason."
-          runbook: operating/findings.md#naming_not_in_force
-      - alert: CorelogRuleNeverMatches
-        expr: max by (job) (corelog_health_findings{condition="rule_never_matches"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "An access rule names a certificate that cannot exist. Run `corelog cluster status` for its name."
-          runbook: operating/findings.md#rule_never_matches
-      - alert: CorelogKeysNotReloaded
-        expr: max by (job) (corelog_health_findings{condition="keys_not_reloaded"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "A broker has a problem with a key or a certificate. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#keys_not_reloaded
-      - alert: CorelogAuditDropped
-        expr: max by (job) (max_over_time(corelog_health_findings{condition="audit_dropped"}[5m])) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "A broker drops events of the audit log. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#audit_dropped
-      - alert: CorelogLogLinesDropped
-        expr: max by (job) (max_over_time(corelog_health_findings{condition="log_lines_dropped"}[5m])) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "A broker drops log lines. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#log_lines_dropped
-      - alert: CorelogBrokerFlapping
-        expr: max by (job) (corelog_health_findings{condition="broker_flapping"}) > 0
-        for: 0m
-        labels: { severity: warning }
-        annotations:
-          summary: "A broker fails repeatedly. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#broker_flapping
-      - alert: CorelogBrokerSlow
-        expr: max by (job) (corelog_health_findings{condition="broker_slow"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "A broker is much slower than the others. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#broker_slow
-      - alert: CorelogDetectTooShort
-        expr: max by (job) (corelog_health_findings{condition="detect_too_short"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "The failure timeout is too short for the distance between brokers. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#detect_too_short
-      - alert: CorelogDiskThrottled
-        expr: max by (job) (corelog_health_findings{condition="disk_throttled"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "A disk limits its operations per second. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#disk_throttled
-      - alert: CorelogOpenFilesScarce
-        expr: max by (job) (corelog_health_findings{condition="open_files_scarce"}) > 0
-        for: 5m
-        labels: { severity: warning }
-        annotations:
-          summary: "A broker is close to its limit of open files. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#open_files_scarce
-      - alert: CorelogShareNearlyFull
-        expr: max by (job) (corelog_health_findings{condition="share_nearly_full"}) > 0
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: "An application has nearly used up its share of memory or connections. Run `corelog cluster status` for its name and the next step."
-          runbook: operating/findings.md#share_nearly_full
-      - alert: CorelogConnectionsRefused
-        expr: max by (job) (max_over_time(corelog_health_findings{condition="connections_refused"}[5m])) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "A broker refuses connections. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#connections_refused
-      - alert: CorelogDiskQuotaFull
-        expr: max by (job) (corelog_health_findings{condition="disk_quota_full"}) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "Topics refuse records, because their disk quota is full. Run `corelog quota list`."
-          runbook: operating/findings.md#disk_quota_full
-      - alert: CorelogDiskQuotaNearlyFull
-        expr: max by (job) (corelog_health_findings{condition="disk_quota_nearly_full"}) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "Topics use 80 % of their disk quota. Run `corelog quota list`."
-          runbook: operating/findings.md#disk_quota_nearly_full
-      - alert: CorelogProducersEvicted
-        expr: max by (job) (max_over_time(corelog_health_findings{condition="producers_evicted"}[5m])) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "A lane forgets producers early. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#producers_evicted
-      - alert: CorelogGroupStuck
-        expr: max by (job) (corelog_health_findings{condition="group_stuck"}) > 0
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: "A consumer group is stuck. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#group_stuck
-      - alert: CorelogGroupLostRecords
-        expr: max by (job) (corelog_health_findings{condition="group_lost_records"}) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "Records were deleted before a consumer group read them. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#group_lost_records
-      - alert: CorelogTransactionStuck
-        expr: max by (job) (corelog_health_findings{condition="transaction_stuck"}) > 0
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: "A transaction stays open, or a lane takes no new ones. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#transaction_stuck
-      - alert: CorelogQueueStuck
-        expr: max by (job) (corelog_health_findings{condition="queue_stuck"}) > 0
-        for: 1m
-        labels: { severity: warning }
-        annotations:
-          summary: "A work queue holds back jobs or dead letters. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#queue_stuck
-      - alert: CorelogWorkerFailing
-        expr: max by (job) (corelog_health_findings{condition="worker_failing"}) > 0
-        for: 2m
-        labels: { severity: warning }
-        annotations:
-          summary: "A worker of a queue fails every job. `corelog cluster status` names it."
-          runbook: operating/findings.md#worker_failing
-      - alert: CorelogQueueLostJobs
-        expr: max by (job) (corelog_health_findings{condition="queue_lost_jobs"}) > 0
-        labels: { severity: warning }
-        annotations:
-          summary: "Jobs were deleted or skipped before their queue had finished them. Run `corelog cluster status` for the next step."
-          runbook: operating/findings.md#queue_lost_jobs
+          summary: "The cluster has reported {{ $labels.condition }}. Run `corelog cluster status`, or see the brokers' logs."
+          runbook: operating/findings.md#{{ $labels.condition }}
       - alert: CorelogScrapeFailed
         expr: up{job=~"corelog.*"} == 0
         for: 2m

@@ -61,6 +61,8 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("lanes", "lane_replicas", "Lanes with a log on the shard."),
     ("lanes_led", "lanes_led", "Lanes that the shard leads."),
     ("lanes_begun", "leaderships_total", "Times that a replica became leader."),
+    ("topics_purged_early", "topics_purged_early_total", "Deleted topics that were purged before their grace period \
+        ended, because a disk was low on space or the cluster reached a limit."),
     ("healing_steps", "healing_steps_total", "Replica copies, leadership transfers and lane additions started \
         by self-healing."),
     ("partitions", "partition_replicas", "Partitions with a replica on the shard."),

@@ -9,6 +9,7 @@ use corelog::queue::{QueueConfig, QueueStart};
 use corelog::{Client, Position, Record};
 use corelog_admin::cluster::finding_page;
 use corelog_health::Condition;
+use corelog_protocol::message::Severity;
 use serde_json::{Value, json};
 
 use crate::cluster::{Broker, prepared, start};
@@ -28,13 +29,17 @@ fn lint(broker: &Broker) {
 }
 
 #[test]
-fn every_condition_has_a_rule_and_every_rule_fires_in_its_test() {
+fn critical_conditions_have_the_critical_rule_and_every_rule_fires_in_its_test() {
     run(Command::new("promtool").args(["check", "rules", "alerts.yml"]).current_dir(FOLDER));
     run(Command::new("promtool").args(["test", "rules", "alerts.test.yml"]).current_dir(FOLDER));
     let (rules, tests) = (file("alerts.yml"), file("alerts.test.yml"));
     let guide = include_str!("../../docs/operating/findings.md");
-    for name in Condition::ALL.iter().map(|it| it.name()) {
-        assert!(rules.contains(name) && guide.contains(name), "{name}");
+    let critical =
+        rules.split("- alert: ").find(|rule| rule.starts_with("CorelogCritical")).unwrap();
+    for condition in Condition::ALL {
+        let name = condition.name();
+        assert_eq!(critical.contains(name), condition.severity() == Severity::Critical, "{name}");
+        assert!(guide.contains(&format!("\n## {name}\n")), "{name}");
     }
     for name in rules.lines().filter_map(|it| it.trim().strip_prefix("- alert: ")) {
         assert!(
@@ -45,17 +50,16 @@ fn every_condition_has_a_rule_and_every_rule_fires_in_its_test() {
 }
 
 #[test]
-fn every_rule_names_a_page_of_the_book_and_that_of_its_condition_if_it_has_one() {
+fn every_rule_names_a_page_of_the_book() {
     let between = |text: &str, start: &str, end: char| {
         Some(text.split_once(start)?.1.split_once(end)?.0.to_owned())
     };
     for rule in file("alerts.yml").split("- alert: ").skip(1) {
         let runbook = between(rule, "runbook: ", '\n').expect(rule);
-        let page = file(&format!("../../docs/{}", runbook.split('#').next().unwrap()));
+        file(&format!("../../docs/{}", runbook.split('#').next().unwrap()));
 
-        if let Some(condition) = between(rule, "condition=\"", '"') {
-            assert_eq!(runbook, finding_page(&condition));
-            assert!(page.contains(&format!("\n## {condition}\n")), "{runbook}");
+        if rule.contains("corelog_health_findings") {
+            assert_eq!(runbook, finding_page("{{ $labels.condition }}"));
         }
     }
 }
@@ -118,7 +122,7 @@ fn prometheus_scrapes_three_brokers_and_answers_every_query_of_the_dashboard() {
         has_result(&format!("{name} or {name}_count"));
     }
     brokers[2].kill();
-    has_result("ALERTS{alertname='CorelogBrokerUnreachable'}");
+    has_result("ALERTS{alertname='CorelogDegraded', condition='broker_unreachable'}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Real brokers with a directory as their bucket. The system tests do the same with S3.
 
+mod empty_start;
 mod kafka;
 pub mod restore;
 

@@ -62,7 +62,7 @@ fn write_state(client: &Client) {
 
     admin.create_topic("deleted", 3).unwrap();
     send(Record::to("deleted").value("gone"));
-    admin.delete_topic("deleted").unwrap();
+    admin.delete_and_purge_topic("deleted").unwrap();
     admin.create_topic_with("orders", TopicSettings::unlimited(1)).unwrap();
     ["a", "b", "c", "d"].iter().for_each(|value| send(Record::to("orders").value(value)));
     admin.delete_records("orders", 0, Offset(1)).unwrap();
@@ -84,7 +84,7 @@ fn write_state(client: &Client) {
     worker.close().wait().unwrap();
     eventually(PATIENCE, || match admin.offsets("jobs.dead", 0, Position::End) {
         Ok(_) if values(client, "jobs.dead").len() == 1 => Ok(()),
-        other => Err(other),
+        other => Err(other.map(|bounds| bounds.committed_end)),
     });
 }
 

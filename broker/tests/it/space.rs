@@ -174,7 +174,7 @@ fn expired_and_deleted_records_free_their_space_beside_records_that_stay() {
                 site.send(topic, 10, &[7; 15_000]);
             }
         }
-        site.admin.delete_topic("deleted").expect("deleted");
+        site.admin.delete_and_purge_topic("deleted").expect("deleted");
         let beyond = site.admin.delete_records("trimmed", 0, Offset(401));
         assert!(
             matches!(beyond, Err(Error::Refused(it)) if it.code == ErrorCode::OffsetOutOfRange)

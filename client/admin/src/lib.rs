@@ -44,6 +44,7 @@ pub const OPERATIONS: &[Route] = &[
     Route::change::<topic::ProtectTopic>("topic/protect"),
     Route::change::<topic::UnprotectTopic>("topic/unprotect"),
     Route::change::<topic::DeleteTopic>("topic/delete"),
+    Route::change::<topic::UndeleteTopic>("topic/undelete"),
     Route::change::<produce::Produce>("produce"),
     Route::report::<group::ListGroups>("group/list"),
     Route::report::<group::DescribeGroup>("group/describe"),

@@ -1,7 +1,7 @@
 //! Parses and formats times, sizes and text.
 
 use std::str::FromStr;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytesize::ByteSize;
 use corelog::{CleanupPolicy, Offset};
@@ -264,6 +264,17 @@ pub fn count(number: u64) -> String {
         text.push(digit);
     }
     text
+}
+
+/// Formats a timestamp: `2026-01-31T12:00:00.000Z`; before 1970, as milliseconds.
+pub fn time(ms: i64) -> String {
+    let at =
+        u64::try_from(ms).ok().and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
+    // The format only goes up to the year 9999.
+    match at.filter(|_| ms < 253_402_300_800_000) {
+        Some(at) => humantime::format_rfc3339_millis(at).to_string(),
+        None => ms.to_string(),
+    }
 }
 
 /// Formats a count with its noun: `1 record`, `1,200 records`.

@@ -1,13 +1,14 @@
-//! `corelog topic`: create, list, describe, alter, trim, copy, protect and delete.
+//! `corelog topic`: create, list, describe, alter, trim, copy, protect, delete and undelete.
 
 mod copy;
 
 use clap::Subcommand;
 use corelog_admin::topic::{
     AlterTopic, BrokerAddress, CreateTopic, Created, DeleteTopic, DescribeTopic, ListTopics,
-    ListedTopic, ProtectTopic, Topic, TopicDescription, TrimTopic, Trimmed, UnprotectTopic,
+    ListedTopic, ProtectTopic, Topic, TopicDeletion, TopicDescription, TrimTopic, Trimmed,
+    UndeleteTopic, UnprotectTopic,
 };
-use corelog_admin::units::{age, bytes, count, counted, millis};
+use corelog_admin::units::{age, bytes, count, counted, millis, time};
 use corelog_protocol::message::{KAFKA_FACTOR_CONFIG, PROTECTED_CONFIG};
 use corelog_protocol::pool::POOL_CONFIG;
 use serde_json::json;
@@ -30,17 +31,21 @@ pub enum TopicCommand {
     Delete {
         #[command(flatten)]
         delete: Guarded<DeleteTopic>,
-        /// Also remove the topic's data from every file of every replica now, and wait until that is done. Rewrites the
-        /// topic's lanes.
+        /// Like --purge, but also remove the topic's data from every file of every replica now, and wait until that is
+        /// done. Rewrites the topic's lanes.
         #[arg(long)]
         erase: bool,
     },
+    Undelete(Guarded<UndeleteTopic>),
 }
 
 pub fn run(runner: Runner<'_>, command: &TopicCommand) -> Result<()> {
     match command {
         TopicCommand::Create(create) => {
             runner.change(create, of_topic(&create.topic), created_text)
+        }
+        TopicCommand::List(list) if list.deleted => {
+            runner.report(list, Failure::from, |topics| deleted_list_text(topics))
         }
         TopicCommand::List(list) => runner.report(list, Failure::from, |topics| list_text(topics)),
         TopicCommand::Describe(describe) => {
@@ -68,10 +73,23 @@ pub fn run(runner: Runner<'_>, command: &TopicCommand) -> Result<()> {
         }),
         TopicCommand::Delete { delete, erase: true } => erase::delete(runner, delete),
         TopicCommand::Delete { delete, .. } => {
-            runner.change(delete, of_topic(&delete.topic), |_| {
-                format!("deleted topic {}", delete.topic)
+            runner.change(delete, of_topic(&delete.topic), deletion_text)
+        }
+        TopicCommand::Undelete(undelete) => {
+            runner.change(undelete, of_topic(&undelete.topic), |topic| {
+                format!("undeleted topic {} with {}", topic.name, settings_text(topic))
             })
         }
+    }
+}
+
+fn deletion_text(TopicDeletion { deleted, grace_ms }: &TopicDeletion) -> String {
+    match *grace_ms {
+        0 => format!("deleted topic {deleted}; it cannot be undeleted"),
+        ms => format!(
+            "deleted topic {deleted}; `corelog topic undelete {deleted}` brings it back within {}",
+            millis(ms)
+        ),
     }
 }
 
@@ -87,12 +105,28 @@ fn list_text(topics: &[ListedTopic]) -> String {
         return "no topics yet: create one with `corelog topic create NAME`".into();
     }
     let columns = ["TOPIC", ">PARTITIONS", ">REPLICAS", ">ON DISK"];
-    let rows = topics.iter().map(|topic| {
-        let is_unknown = topic.disk_bytes == 0 && !topic.disk_bytes_complete;
-        let size = if is_unknown { "-".into() } else { bytes(topic.disk_bytes) };
-        row![topic.name, topic.partitions, topic.replicas, size]
+    let rows = topics
+        .iter()
+        .map(|topic| row![topic.name, topic.partitions, topic.replicas, size_text(topic)]);
+    table(&columns, rows)
+}
+
+fn deleted_list_text(topics: &[ListedTopic]) -> String {
+    if topics.is_empty() {
+        return "no deleted topic is in its grace period".into();
+    }
+    let columns = ["TOPIC", ">ID", ">PARTITIONS", ">ON DISK", "DELETED", "EXPIRES"];
+    let rows = topics.iter().filter_map(|topic| {
+        let deletion = topic.deletion.as_ref()?;
+        let (deleted, expires) = (time(deletion.deleted_at_ms), time(deletion.expires_at_ms));
+        Some(row![topic.name, topic.id, topic.partitions, size_text(topic), deleted, expires])
     });
     table(&columns, rows)
+}
+
+fn size_text(topic: &ListedTopic) -> String {
+    let is_unknown = topic.disk_bytes == 0 && !topic.disk_bytes_complete;
+    if is_unknown { "-".into() } else { bytes(topic.disk_bytes) }
 }
 
 fn description_text(TopicDescription { topic, brokers, places }: &TopicDescription) -> String {
@@ -117,11 +151,9 @@ fn description_text(TopicDescription { topic, brokers, places }: &TopicDescripti
             row.extend(["leader", "replicas", "epoch"].map(|field| cell(&replication[field])));
         }
         row.extend(row![place.shard, place.lane]);
-        row.extend(match place.log_start.zip(place.committed_end) {
-            Some((start, end)) => {
-                row![start, end, count(end.saturating_sub(start))]
-            }
-            None => row!["?", "?", "?"],
+        row.extend(match (place.log_start, place.committed_end, place.offset_count) {
+            (Some(start), Some(end), Some(offsets)) => row![start, end, count(offsets)],
+            _ => row!["?", "?", "?"],
         });
         row
     });

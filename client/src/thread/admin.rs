@@ -96,6 +96,10 @@ impl Admin {
         alter_topic_with_configs(name: &str, changes: TopicChanges, configs: &[ConfigChange]) -> TopicInfo;
         protect_topic(name: &str, is_protected: bool) -> TopicInfo;
         delete_topic(name: &str) -> ();
+        delete_and_purge_topic(name: &str) -> ();
+        list_deleted_topics() -> Vec<crate::DeletedTopicSummary>;
+        undelete_topic(id: crate::TopicId, name: &str) -> TopicInfo;
+        purge_deleted_topics(ids: &[crate::TopicId]) -> ();
         offsets(topic: &str, partition: u32, at: Position) -> PartitionOffsets;
         offsets_of(topic: &str, partitions: &[u32], at: Position) -> Vec<PartitionOffsets>;
         delete_records(topic: &str, partition: u32, before: Offset) -> Offset;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_protocol::message::{
-    BucketStatus, CLIENT_LABEL_BYTES_MAX, Call, ClientList, ClientListReply, ClusterStatus, Health,
-    Operate, RETENTION_MS_DEFAULT, SlowRequests, SlowRequestsReply, Space, Status, TopicAlter,
-    TopicCreate, TopicDelete, TopicDescribe,
+    BucketStatus, CLIENT_LABEL_BYTES_MAX, Call, ClientList, ClientListReply, ClusterStatus,
+    DeletedTopicList, DeletedTopicSummary, Health, Operate, RETENTION_MS_DEFAULT, SlowRequests,
+    SlowRequestsReply, Space, Status, TOPIC_LIST_MAX, TopicAlter, TopicCreate, TopicDelete,
+    TopicDescribe, TopicPurge, TopicUndelete,
 };
 
 use super::{Completion, Inner};
@@ -214,12 +215,73 @@ impl AsyncAdmin {
         self.alter_topic_with_configs(name, TopicChanges::default(), &[change]).await
     }
 
-    /// Deletes a topic and its data.
+    /// Deletes a topic. It disappears at once and its name is free, but the brokers keep its data for
+    /// [`TopicInfo::delete_grace_ms`], three days by default. Until then, [`Self::undelete_topic`] can bring it back.
+    ///
+    /// # Errors
+    /// May fail with [`Error::UnknownTopic`]. Also fails if the broker refuses the request (`TopicProtected`), or if no
+    /// broker can be reached.
+    pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
+        self.call(TopicDelete::of(name)).await.map(drop)
+    }
+
+    /// Deletes a topic without a grace period, so its disk space is freed and it cannot be undeleted. Use this for
+    /// temporary topics.
+    ///
+    /// # Errors
+    /// As for [`Self::delete_topic`].
+    pub async fn delete_and_purge_topic(&self, name: &str) -> Result<(), Error> {
+        self.call(TopicDelete { purge: true, ..TopicDelete::of(name) }).await.map(drop)
+    }
+
+    /// Lists the deleted topics that can still be undeleted, sorted by id. Several of them may have the same name.
     ///
     /// # Errors
     /// Fails if the broker refuses the request, or no broker can be reached.
-    pub async fn delete_topic(&self, name: &str) -> Result<(), Error> {
-        self.call(TopicDelete { name: name.to_owned(), timeout_ms: 0 }).await.map(drop)
+    pub async fn list_deleted_topics(&self) -> Result<Vec<DeletedTopicSummary>, Error> {
+        let mut topics: Vec<DeletedTopicSummary> = Vec::new();
+        loop {
+            let after = topics.last().map_or(TopicId(0), |topic| topic.id);
+            let page = self.call(DeletedTopicList { after }).await?;
+            let has_advanced = page.topics.last().is_some_and(|topic| topic.id > after);
+            topics.extend(page.topics);
+            if !page.more || !has_advanced {
+                return Ok(topics);
+            }
+        }
+    }
+
+    /// Brings back a deleted topic under `name`, which may be its old name or a new one. The topic keeps its records,
+    /// offsets, configs, group offsets and queues. With a cluster key, this needs the role `admin`.
+    ///
+    /// ```no_run
+    /// # async fn example(admin: corelog::AsyncAdmin) -> Result<(), corelog::Error> {
+    /// for topic in admin.list_deleted_topics().await? {
+    ///     admin.undelete_topic(topic.id, &topic.name).await?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// Fails if the broker refuses the request (`TopicExists` if a live topic has the name, `UnknownTopic` if the topic
+    /// has been purged, `LimitReached` if its owner's quota is used up), or if no broker can be reached.
+    pub async fn undelete_topic(&self, id: TopicId, name: &str) -> Result<TopicInfo, Error> {
+        Ok(self.call(TopicUndelete { id, name: name.to_owned() }).await?.topic)
+    }
+
+    /// Ends the grace period of deleted topics, which frees their disk space. Ids that do not belong to a deleted topic
+    /// are ignored.
+    ///
+    /// # Errors
+    /// Fails if the broker refuses the request, or no broker can be reached. Some topics may have been purged by then.
+    pub async fn purge_deleted_topics(&self, ids: &[TopicId]) -> Result<(), Error> {
+        for ids in ids.chunks(TOPIC_LIST_MAX) {
+            match self.call(TopicPurge { ids: ids.to_vec() }).await {
+                Err(error) if error.code() != Some(ErrorCode::UnknownTopic) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// Returns the first and last offsets of a partition, and the offset that corresponds to the given position.

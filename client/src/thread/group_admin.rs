@@ -49,14 +49,14 @@ impl PartitionLag {
     pub(super) fn new(partition: GroupPartition, bounds: PartitionOffsets) -> Self {
         let end = bounds.committed_end;
         let backlog = match Self::position(&partition) > end {
-            true => end.0.saturating_sub(bounds.log_start.0),
+            true => bounds.count_before(end),
             false => bounds.backlog,
         };
         let is_known = partition.committed.is_some() || !partition.owner_is_kafka;
         let lag = is_known.then_some(backlog);
         let lag_time = lag.and_then(|lag| if lag == 0 { Some(Duration::ZERO) } else { bounds.age });
         let lost = partition.committed.as_ref().map_or(0, |committed| {
-            committed.lost.saturating_add(bounds.log_start.0.saturating_sub(committed.offset.0))
+            committed.lost.saturating_add(bounds.jumps.count(committed.offset..bounds.log_start))
         });
         Self { partition, end, stable_end: bounds.stable_end, lag, lag_time, lost }
     }
@@ -75,7 +75,7 @@ impl PartitionLag {
 pub enum ResetTo {
     /// The beginning, the end, a time or an offset.
     Position(Position),
-    /// Distance from the committed offset, negative to go back. Counts from the log start if no offset is committed.
+    /// Distance from the committed offset without offset jumps, negative to go back. Counts from the log start if no offset is committed.
     Shift(i64),
 }
 
@@ -195,9 +195,7 @@ impl AsyncAdmin {
             let from = known.get(&place.partition).copied();
             let wanted = match to {
                 ResetTo::Position(_) => bounds.found,
-                ResetTo::Shift(by) => {
-                    Offset(from.unwrap_or(bounds.found).0.saturating_add_signed(by))
-                }
+                ResetTo::Shift(by) => bounds.jumps.shift(from.unwrap_or(bounds.found), by),
             };
             let to = wanted.max(bounds.log_start).min(bounds.committed_end);
             Reset {
@@ -325,6 +323,7 @@ mod tests {
                 backlog: 9 - offset.unwrap_or(2),
                 age: None,
                 timestamp_ms: None,
+                jumps: Default::default(),
             };
             PartitionLag::new(partition, bounds).lag
         };

@@ -111,12 +111,13 @@ impl AsyncAdmin {
             // No worker has reached this partition yet, so all its records are waiting.
             let settings = all.first().ok_or_else(|| unknown_queue(topic, queue))?.settings.clone();
             let bounds = self.offsets(topic, partition, Position::End).await?;
-            let offsets = bounds.log_start.0..bounds.committed_end.0;
-            let waiting = offsets.end.saturating_sub(offsets.start);
-            let pending =
-                |offset| QueuePending { offset: Offset(offset), ..QueuePending::default() };
+            let waiting = bounds.count_before(bounds.committed_end);
+            let pending = |index: u64| QueuePending {
+                offset: bounds.jumps.shift(bounds.log_start, index.cast_signed()),
+                ..QueuePending::default()
+            };
             let oldest =
-                offsets.take(oldest.min(QUEUE_RECORDS_MAX) as usize).map(pending).collect();
+                (0..waiting.min(oldest.min(QUEUE_RECORDS_MAX).into())).map(pending).collect();
             all.push(QueueStatus {
                 queue: queue.into(),
                 settings,

@@ -10,7 +10,7 @@ use corelog::Durability;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
-use corelog_protocol::ids::*;
+use corelog_protocol::ids::{NameTag, *};
 use corelog_protocol::message::*;
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -216,6 +216,9 @@ fn topic() -> TopicInfo {
     };
     TopicInfo {
         has_bucket: false,
+        generation: 1,
+        name_tag: NameTag::UNSTATED,
+        delete_grace_ms: 0,
         id: TopicId(1),
         name: "t".into(),
         configs: Vec::new(),

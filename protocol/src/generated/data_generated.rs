@@ -1798,6 +1798,7 @@ impl<'a> ::flatbuffers::Follow<'a> for OffsetsReply<'a> {
 impl<'a> OffsetsReply<'a> {
   pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 4;
   pub const VT_STABLE_ENDS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_JUMPS: ::flatbuffers::VOffsetT = 8;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1809,6 +1810,7 @@ impl<'a> OffsetsReply<'a> {
     args: &'args OffsetsReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<OffsetsReply<'bldr>> {
     let mut builder = OffsetsReplyBuilder::new(_fbb);
+    if let Some(x) = args.jumps { builder.add_jumps(x); }
     if let Some(x) = args.stable_ends { builder.add_stable_ends(x); }
     if let Some(x) = args.partitions { builder.add_partitions(x); }
     builder.finish()
@@ -1829,6 +1831,13 @@ impl<'a> OffsetsReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(OffsetsReply::VT_STABLE_ENDS, None)}
   }
+  #[inline]
+  pub fn jumps(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(OffsetsReply::VT_JUMPS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for OffsetsReply<'_> {
@@ -1839,6 +1848,7 @@ impl ::flatbuffers::Verifiable for OffsetsReply<'_> {
     v.visit_table(pos)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, OffsetsAnswer>>>("partitions", Self::VT_PARTITIONS, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("stable_ends", Self::VT_STABLE_ENDS, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("jumps", Self::VT_JUMPS, false)?
      .finish();
     Ok(())
   }
@@ -1846,6 +1856,7 @@ impl ::flatbuffers::Verifiable for OffsetsReply<'_> {
 pub struct OffsetsReplyArgs<'a> {
     pub partitions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, OffsetsAnswer>>>,
     pub stable_ends: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
+    pub jumps: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
 impl<'a> Default for OffsetsReplyArgs<'a> {
   #[inline]
@@ -1853,6 +1864,7 @@ impl<'a> Default for OffsetsReplyArgs<'a> {
     OffsetsReplyArgs {
       partitions: None,
       stable_ends: None,
+      jumps: None,
     }
   }
 }
@@ -1869,6 +1881,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> OffsetsReplyBuilder<'a, 'b, A
   #[inline]
   pub fn add_stable_ends(&mut self, stable_ends: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(OffsetsReply::VT_STABLE_ENDS, stable_ends);
+  }
+  #[inline]
+  pub fn add_jumps(&mut self, jumps: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(OffsetsReply::VT_JUMPS, jumps);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OffsetsReplyBuilder<'a, 'b, A> {
@@ -1890,6 +1906,7 @@ impl ::core::fmt::Debug for OffsetsReply<'_> {
     let mut ds = f.debug_struct("OffsetsReply");
       ds.field("partitions", &self.partitions());
       ds.field("stable_ends", &self.stable_ends());
+      ds.field("jumps", &self.jumps());
       ds.finish()
   }
 }

@@ -1070,6 +1070,9 @@ impl<'a> TopicInfo<'a> {
   pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 24;
   pub const VT_HAS_BUCKET: ::flatbuffers::VOffsetT = 26;
   pub const VT_REPLICA_SHARDS: ::flatbuffers::VOffsetT = 28;
+  pub const VT_GENERATION: ::flatbuffers::VOffsetT = 30;
+  pub const VT_NAME_TAG: ::flatbuffers::VOffsetT = 32;
+  pub const VT_DELETE_GRACE_MS: ::flatbuffers::VOffsetT = 34;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1081,8 +1084,10 @@ impl<'a> TopicInfo<'a> {
     args: &'args TopicInfoArgs<'args>
   ) -> ::flatbuffers::WIPOffset<TopicInfo<'bldr>> {
     let mut builder = TopicInfoBuilder::new(_fbb);
+    builder.add_delete_grace_ms(args.delete_grace_ms);
     if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
     if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
+    builder.add_generation(args.generation);
     if let Some(x) = args.replica_shards { builder.add_replica_shards(x); }
     if let Some(x) = args.configs { builder.add_configs(x); }
     if let Some(x) = args.cleanup { builder.add_cleanup(x); }
@@ -1092,6 +1097,7 @@ impl<'a> TopicInfo<'a> {
     if let Some(x) = args.partitions { builder.add_partitions(x); }
     if let Some(x) = args.name { builder.add_name(x); }
     builder.add_id(args.id);
+    builder.add_name_tag(args.name_tag);
     builder.add_has_bucket(args.has_bucket);
     builder.add_replicas(args.replicas);
     builder.finish()
@@ -1189,6 +1195,27 @@ impl<'a> TopicInfo<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u16>>>(TopicInfo::VT_REPLICA_SHARDS, None)}
   }
+  #[inline]
+  pub fn generation(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(TopicInfo::VT_GENERATION, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn name_tag(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(TopicInfo::VT_NAME_TAG, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn delete_grace_ms(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(TopicInfo::VT_DELETE_GRACE_MS, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopicInfo<'_> {
@@ -1210,6 +1237,9 @@ impl ::flatbuffers::Verifiable for TopicInfo<'_> {
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
      .visit_field::<bool>("has_bucket", Self::VT_HAS_BUCKET, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u16>>>("replica_shards", Self::VT_REPLICA_SHARDS, false)?
+     .visit_field::<u32>("generation", Self::VT_GENERATION, false)?
+     .visit_field::<u8>("name_tag", Self::VT_NAME_TAG, false)?
+     .visit_field::<u64>("delete_grace_ms", Self::VT_DELETE_GRACE_MS, false)?
      .finish();
     Ok(())
   }
@@ -1228,6 +1258,9 @@ pub struct TopicInfoArgs<'a> {
     pub configs: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>>>,
     pub has_bucket: bool,
     pub replica_shards: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u16>>>,
+    pub generation: u32,
+    pub name_tag: u8,
+    pub delete_grace_ms: u64,
 }
 impl<'a> Default for TopicInfoArgs<'a> {
   #[inline]
@@ -1246,6 +1279,9 @@ impl<'a> Default for TopicInfoArgs<'a> {
       configs: None,
       has_bucket: false,
       replica_shards: None,
+      generation: 0,
+      name_tag: 0,
+      delete_grace_ms: 0,
     }
   }
 }
@@ -1308,6 +1344,18 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicInfoBuilder<'a, 'b, A> {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_REPLICA_SHARDS, replica_shards);
   }
   #[inline]
+  pub fn add_generation(&mut self, generation: u32) {
+    self.fbb_.push_slot::<u32>(TopicInfo::VT_GENERATION, generation, 0);
+  }
+  #[inline]
+  pub fn add_name_tag(&mut self, name_tag: u8) {
+    self.fbb_.push_slot::<u8>(TopicInfo::VT_NAME_TAG, name_tag, 0);
+  }
+  #[inline]
+  pub fn add_delete_grace_ms(&mut self, delete_grace_ms: u64) {
+    self.fbb_.push_slot::<u64>(TopicInfo::VT_DELETE_GRACE_MS, delete_grace_ms, 0);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicInfoBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     TopicInfoBuilder {
@@ -1338,6 +1386,9 @@ impl ::core::fmt::Debug for TopicInfo<'_> {
       ds.field("configs", &self.configs());
       ds.field("has_bucket", &self.has_bucket());
       ds.field("replica_shards", &self.replica_shards());
+      ds.field("generation", &self.generation());
+      ds.field("name_tag", &self.name_tag());
+      ds.field("delete_grace_ms", &self.delete_grace_ms());
       ds.finish()
   }
 }
@@ -2020,6 +2071,7 @@ impl<'a> ::flatbuffers::Follow<'a> for TopicDelete<'a> {
 impl<'a> TopicDelete<'a> {
   pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
   pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 6;
+  pub const VT_PURGE: ::flatbuffers::VOffsetT = 8;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2033,6 +2085,7 @@ impl<'a> TopicDelete<'a> {
     let mut builder = TopicDeleteBuilder::new(_fbb);
     builder.add_timeout_ms(args.timeout_ms);
     if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_purge(args.purge);
     builder.finish()
   }
 
@@ -2051,6 +2104,13 @@ impl<'a> TopicDelete<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(TopicDelete::VT_TIMEOUT_MS, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn purge(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(TopicDelete::VT_PURGE, Some(false)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TopicDelete<'_> {
@@ -2061,6 +2121,7 @@ impl ::flatbuffers::Verifiable for TopicDelete<'_> {
     v.visit_table(pos)?
      .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
      .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
+     .visit_field::<bool>("purge", Self::VT_PURGE, false)?
      .finish();
     Ok(())
   }
@@ -2068,6 +2129,7 @@ impl ::flatbuffers::Verifiable for TopicDelete<'_> {
 pub struct TopicDeleteArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub timeout_ms: u32,
+    pub purge: bool,
 }
 impl<'a> Default for TopicDeleteArgs<'a> {
   #[inline]
@@ -2075,6 +2137,7 @@ impl<'a> Default for TopicDeleteArgs<'a> {
     TopicDeleteArgs {
       name: None,
       timeout_ms: 0,
+      purge: false,
     }
   }
 }
@@ -2091,6 +2154,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicDeleteBuilder<'a, 'b, A>
   #[inline]
   pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
     self.fbb_.push_slot::<u32>(TopicDelete::VT_TIMEOUT_MS, timeout_ms, 0);
+  }
+  #[inline]
+  pub fn add_purge(&mut self, purge: bool) {
+    self.fbb_.push_slot::<bool>(TopicDelete::VT_PURGE, purge, false);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicDeleteBuilder<'a, 'b, A> {
@@ -2112,6 +2179,7 @@ impl ::core::fmt::Debug for TopicDelete<'_> {
     let mut ds = f.debug_struct("TopicDelete");
       ds.field("name", &self.name());
       ds.field("timeout_ms", &self.timeout_ms());
+      ds.field("purge", &self.purge());
       ds.finish()
   }
 }
@@ -2208,6 +2276,797 @@ impl ::core::fmt::Debug for TopicDeleteReply<'_> {
   fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
     let mut ds = f.debug_struct("TopicDeleteReply");
       ds.field("id", &self.id());
+      ds.finish()
+  }
+}
+pub enum DeletedTopicListOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct DeletedTopicList<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for DeletedTopicList<'a> {
+  type Inner = DeletedTopicList<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> DeletedTopicList<'a> {
+  pub const VT_AFTER: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    DeletedTopicList { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args DeletedTopicListArgs
+  ) -> ::flatbuffers::WIPOffset<DeletedTopicList<'bldr>> {
+    let mut builder = DeletedTopicListBuilder::new(_fbb);
+    builder.add_after(args.after);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn after(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(DeletedTopicList::VT_AFTER, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for DeletedTopicList<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("after", Self::VT_AFTER, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct DeletedTopicListArgs {
+    pub after: u32,
+}
+impl<'a> Default for DeletedTopicListArgs {
+  #[inline]
+  fn default() -> Self {
+    DeletedTopicListArgs {
+      after: 0,
+    }
+  }
+}
+
+pub struct DeletedTopicListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DeletedTopicListBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_after(&mut self, after: u32) {
+    self.fbb_.push_slot::<u32>(DeletedTopicList::VT_AFTER, after, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeletedTopicListBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    DeletedTopicListBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<DeletedTopicList<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for DeletedTopicList<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("DeletedTopicList");
+      ds.field("after", &self.after());
+      ds.finish()
+  }
+}
+pub enum DeletedTopicSummaryOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct DeletedTopicSummary<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for DeletedTopicSummary<'a> {
+  type Inner = DeletedTopicSummary<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> DeletedTopicSummary<'a> {
+  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
+  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 8;
+  pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 10;
+  pub const VT_DELETED_AT_MS: ::flatbuffers::VOffsetT = 12;
+  pub const VT_EXPIRES_AT_MS: ::flatbuffers::VOffsetT = 14;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    DeletedTopicSummary { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args DeletedTopicSummaryArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<DeletedTopicSummary<'bldr>> {
+    let mut builder = DeletedTopicSummaryBuilder::new(_fbb);
+    builder.add_expires_at_ms(args.expires_at_ms);
+    builder.add_deleted_at_ms(args.deleted_at_ms);
+    builder.add_partitions(args.partitions);
+    if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_id(args.id);
+    builder.add_replicas(args.replicas);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn id(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(DeletedTopicSummary::VT_ID, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn name(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(DeletedTopicSummary::VT_NAME, None)}
+  }
+  #[inline]
+  pub fn partitions(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(DeletedTopicSummary::VT_PARTITIONS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn replicas(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(DeletedTopicSummary::VT_REPLICAS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn deleted_at_ms(&self) -> i64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(DeletedTopicSummary::VT_DELETED_AT_MS, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn expires_at_ms(&self) -> i64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<i64>(DeletedTopicSummary::VT_EXPIRES_AT_MS, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for DeletedTopicSummary<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("id", Self::VT_ID, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+     .visit_field::<u32>("partitions", Self::VT_PARTITIONS, false)?
+     .visit_field::<u8>("replicas", Self::VT_REPLICAS, false)?
+     .visit_field::<i64>("deleted_at_ms", Self::VT_DELETED_AT_MS, false)?
+     .visit_field::<i64>("expires_at_ms", Self::VT_EXPIRES_AT_MS, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct DeletedTopicSummaryArgs<'a> {
+    pub id: u32,
+    pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub partitions: u32,
+    pub replicas: u8,
+    pub deleted_at_ms: i64,
+    pub expires_at_ms: i64,
+}
+impl<'a> Default for DeletedTopicSummaryArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    DeletedTopicSummaryArgs {
+      id: 0,
+      name: None,
+      partitions: 0,
+      replicas: 0,
+      deleted_at_ms: 0,
+      expires_at_ms: 0,
+    }
+  }
+}
+
+pub struct DeletedTopicSummaryBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DeletedTopicSummaryBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_id(&mut self, id: u32) {
+    self.fbb_.push_slot::<u32>(DeletedTopicSummary::VT_ID, id, 0);
+  }
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DeletedTopicSummary::VT_NAME, name);
+  }
+  #[inline]
+  pub fn add_partitions(&mut self, partitions: u32) {
+    self.fbb_.push_slot::<u32>(DeletedTopicSummary::VT_PARTITIONS, partitions, 0);
+  }
+  #[inline]
+  pub fn add_replicas(&mut self, replicas: u8) {
+    self.fbb_.push_slot::<u8>(DeletedTopicSummary::VT_REPLICAS, replicas, 0);
+  }
+  #[inline]
+  pub fn add_deleted_at_ms(&mut self, deleted_at_ms: i64) {
+    self.fbb_.push_slot::<i64>(DeletedTopicSummary::VT_DELETED_AT_MS, deleted_at_ms, 0);
+  }
+  #[inline]
+  pub fn add_expires_at_ms(&mut self, expires_at_ms: i64) {
+    self.fbb_.push_slot::<i64>(DeletedTopicSummary::VT_EXPIRES_AT_MS, expires_at_ms, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeletedTopicSummaryBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    DeletedTopicSummaryBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<DeletedTopicSummary<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for DeletedTopicSummary<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("DeletedTopicSummary");
+      ds.field("id", &self.id());
+      ds.field("name", &self.name());
+      ds.field("partitions", &self.partitions());
+      ds.field("replicas", &self.replicas());
+      ds.field("deleted_at_ms", &self.deleted_at_ms());
+      ds.field("expires_at_ms", &self.expires_at_ms());
+      ds.finish()
+  }
+}
+pub enum DeletedTopicListReplyOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct DeletedTopicListReply<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for DeletedTopicListReply<'a> {
+  type Inner = DeletedTopicListReply<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> DeletedTopicListReply<'a> {
+  pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
+  pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    DeletedTopicListReply { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args DeletedTopicListReplyArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<DeletedTopicListReply<'bldr>> {
+    let mut builder = DeletedTopicListReplyBuilder::new(_fbb);
+    if let Some(x) = args.topics { builder.add_topics(x); }
+    builder.add_more(args.more);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary<'a>>>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary>>>>(DeletedTopicListReply::VT_TOPICS, None)}
+  }
+  #[inline]
+  pub fn more(&self) -> bool {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<bool>(DeletedTopicListReply::VT_MORE, Some(false)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for DeletedTopicListReply<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary>>>>("topics", Self::VT_TOPICS, false)?
+     .visit_field::<bool>("more", Self::VT_MORE, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct DeletedTopicListReplyArgs<'a> {
+    pub topics: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary<'a>>>>>,
+    pub more: bool,
+}
+impl<'a> Default for DeletedTopicListReplyArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    DeletedTopicListReplyArgs {
+      topics: None,
+      more: false,
+    }
+  }
+}
+
+pub struct DeletedTopicListReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DeletedTopicListReplyBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<DeletedTopicSummary<'b >>>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DeletedTopicListReply::VT_TOPICS, topics);
+  }
+  #[inline]
+  pub fn add_more(&mut self, more: bool) {
+    self.fbb_.push_slot::<bool>(DeletedTopicListReply::VT_MORE, more, false);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeletedTopicListReplyBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    DeletedTopicListReplyBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<DeletedTopicListReply<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for DeletedTopicListReply<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("DeletedTopicListReply");
+      ds.field("topics", &self.topics());
+      ds.field("more", &self.more());
+      ds.finish()
+  }
+}
+pub enum TopicUndeleteOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct TopicUndelete<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for TopicUndelete<'a> {
+  type Inner = TopicUndelete<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> TopicUndelete<'a> {
+  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+  pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    TopicUndelete { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args TopicUndeleteArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<TopicUndelete<'bldr>> {
+    let mut builder = TopicUndeleteBuilder::new(_fbb);
+    if let Some(x) = args.name { builder.add_name(x); }
+    builder.add_id(args.id);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn id(&self) -> u32 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u32>(TopicUndelete::VT_ID, Some(0)).unwrap()}
+  }
+  #[inline]
+  pub fn name(&self) -> Option<&'a str> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicUndelete::VT_NAME, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for TopicUndelete<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u32>("id", Self::VT_ID, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct TopicUndeleteArgs<'a> {
+    pub id: u32,
+    pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+}
+impl<'a> Default for TopicUndeleteArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    TopicUndeleteArgs {
+      id: 0,
+      name: None,
+    }
+  }
+}
+
+pub struct TopicUndeleteBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicUndeleteBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_id(&mut self, id: u32) {
+    self.fbb_.push_slot::<u32>(TopicUndelete::VT_ID, id, 0);
+  }
+  #[inline]
+  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicUndelete::VT_NAME, name);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicUndeleteBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    TopicUndeleteBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicUndelete<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for TopicUndelete<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("TopicUndelete");
+      ds.field("id", &self.id());
+      ds.field("name", &self.name());
+      ds.finish()
+  }
+}
+pub enum TopicUndeleteReplyOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct TopicUndeleteReply<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for TopicUndeleteReply<'a> {
+  type Inner = TopicUndeleteReply<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> TopicUndeleteReply<'a> {
+  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    TopicUndeleteReply { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args TopicUndeleteReplyArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<TopicUndeleteReply<'bldr>> {
+    let mut builder = TopicUndeleteReplyBuilder::new(_fbb);
+    if let Some(x) = args.topic { builder.add_topic(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn topic(&self) -> Option<TopicInfo<'a>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TopicInfo>>(TopicUndeleteReply::VT_TOPIC, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for TopicUndeleteReply<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<TopicInfo>>("topic", Self::VT_TOPIC, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct TopicUndeleteReplyArgs<'a> {
+    pub topic: Option<::flatbuffers::WIPOffset<TopicInfo<'a>>>,
+}
+impl<'a> Default for TopicUndeleteReplyArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    TopicUndeleteReplyArgs {
+      topic: None,
+    }
+  }
+}
+
+pub struct TopicUndeleteReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicUndeleteReplyBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<TopicInfo<'b >>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TopicInfo>>(TopicUndeleteReply::VT_TOPIC, topic);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicUndeleteReplyBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    TopicUndeleteReplyBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicUndeleteReply<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for TopicUndeleteReply<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("TopicUndeleteReply");
+      ds.field("topic", &self.topic());
+      ds.finish()
+  }
+}
+pub enum TopicPurgeOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct TopicPurge<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for TopicPurge<'a> {
+  type Inner = TopicPurge<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> TopicPurge<'a> {
+  pub const VT_IDS: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    TopicPurge { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args TopicPurgeArgs<'args>
+  ) -> ::flatbuffers::WIPOffset<TopicPurge<'bldr>> {
+    let mut builder = TopicPurgeBuilder::new(_fbb);
+    if let Some(x) = args.ids { builder.add_ids(x); }
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn ids(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(TopicPurge::VT_IDS, None)}
+  }
+}
+
+impl ::flatbuffers::Verifiable for TopicPurge<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("ids", Self::VT_IDS, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct TopicPurgeArgs<'a> {
+    pub ids: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
+}
+impl<'a> Default for TopicPurgeArgs<'a> {
+  #[inline]
+  fn default() -> Self {
+    TopicPurgeArgs {
+      ids: None,
+    }
+  }
+}
+
+pub struct TopicPurgeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicPurgeBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_ids(&mut self, ids: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicPurge::VT_IDS, ids);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicPurgeBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    TopicPurgeBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicPurge<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for TopicPurge<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("TopicPurge");
+      ds.field("ids", &self.ids());
+      ds.finish()
+  }
+}
+pub enum TopicPurgeReplyOffset {}
+#[derive(Copy, Clone, PartialEq)]
+
+pub struct TopicPurgeReply<'a> {
+  pub _tab: ::flatbuffers::Table<'a>,
+}
+
+impl<'a> ::flatbuffers::Follow<'a> for TopicPurgeReply<'a> {
+  type Inner = TopicPurgeReply<'a>;
+  #[inline]
+  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+  }
+}
+
+impl<'a> TopicPurgeReply<'a> {
+  pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
+
+  #[inline]
+  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+    TopicPurgeReply { _tab: table }
+  }
+  #[allow(unused_mut)]
+  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+    args: &'args TopicPurgeReplyArgs
+  ) -> ::flatbuffers::WIPOffset<TopicPurgeReply<'bldr>> {
+    let mut builder = TopicPurgeReplyBuilder::new(_fbb);
+    builder.add_version(args.version);
+    builder.finish()
+  }
+
+
+  #[inline]
+  pub fn version(&self) -> u64 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u64>(TopicPurgeReply::VT_VERSION, Some(0)).unwrap()}
+  }
+}
+
+impl ::flatbuffers::Verifiable for TopicPurgeReply<'_> {
+  #[inline]
+  fn run_verifier(
+    v: &mut ::flatbuffers::Verifier, pos: usize
+  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+    v.visit_table(pos)?
+     .visit_field::<u64>("version", Self::VT_VERSION, false)?
+     .finish();
+    Ok(())
+  }
+}
+pub struct TopicPurgeReplyArgs {
+    pub version: u64,
+}
+impl<'a> Default for TopicPurgeReplyArgs {
+  #[inline]
+  fn default() -> Self {
+    TopicPurgeReplyArgs {
+      version: 0,
+    }
+  }
+}
+
+pub struct TopicPurgeReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
+  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+}
+impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicPurgeReplyBuilder<'a, 'b, A> {
+  #[inline]
+  pub fn add_version(&mut self, version: u64) {
+    self.fbb_.push_slot::<u64>(TopicPurgeReply::VT_VERSION, version, 0);
+  }
+  #[inline]
+  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicPurgeReplyBuilder<'a, 'b, A> {
+    let start = _fbb.start_table();
+    TopicPurgeReplyBuilder {
+      fbb_: _fbb,
+      start_: start,
+    }
+  }
+  #[inline]
+  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicPurgeReply<'a>> {
+    let o = self.fbb_.end_table(self.start_);
+    ::flatbuffers::WIPOffset::new(o.value())
+  }
+}
+
+impl ::core::fmt::Debug for TopicPurgeReply<'_> {
+  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+    let mut ds = f.debug_struct("TopicPurgeReply");
+      ds.field("version", &self.version());
       ds.finish()
   }
 }

@@ -541,6 +541,7 @@ impl<'a> ::flatbuffers::Follow<'a> for TransactionBatch<'a> {
 impl<'a> TransactionBatch<'a> {
   pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
   pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
+  pub const VT_NAME_TAG: ::flatbuffers::VOffsetT = 8;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -554,6 +555,7 @@ impl<'a> TransactionBatch<'a> {
     let mut builder = TransactionBatchBuilder::new(_fbb);
     if let Some(x) = args.bytes { builder.add_bytes(x); }
     builder.add_partition(args.partition);
+    builder.add_name_tag(args.name_tag);
     builder.finish()
   }
 
@@ -572,6 +574,13 @@ impl<'a> TransactionBatch<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(TransactionBatch::VT_BYTES, None)}
   }
+  #[inline]
+  pub fn name_tag(&self) -> u8 {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<u8>(TransactionBatch::VT_NAME_TAG, Some(0)).unwrap()}
+  }
 }
 
 impl ::flatbuffers::Verifiable for TransactionBatch<'_> {
@@ -582,6 +591,7 @@ impl ::flatbuffers::Verifiable for TransactionBatch<'_> {
     v.visit_table(pos)?
      .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("bytes", Self::VT_BYTES, false)?
+     .visit_field::<u8>("name_tag", Self::VT_NAME_TAG, false)?
      .finish();
     Ok(())
   }
@@ -589,6 +599,7 @@ impl ::flatbuffers::Verifiable for TransactionBatch<'_> {
 pub struct TransactionBatchArgs<'a> {
     pub partition: u32,
     pub bytes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub name_tag: u8,
 }
 impl<'a> Default for TransactionBatchArgs<'a> {
   #[inline]
@@ -596,6 +607,7 @@ impl<'a> Default for TransactionBatchArgs<'a> {
     TransactionBatchArgs {
       partition: 0,
       bytes: None,
+      name_tag: 0,
     }
   }
 }
@@ -612,6 +624,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionBatchBuilder<'a, '
   #[inline]
   pub fn add_bytes(&mut self, bytes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
     self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionBatch::VT_BYTES, bytes);
+  }
+  #[inline]
+  pub fn add_name_tag(&mut self, name_tag: u8) {
+    self.fbb_.push_slot::<u8>(TransactionBatch::VT_NAME_TAG, name_tag, 0);
   }
   #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionBatchBuilder<'a, 'b, A> {
@@ -633,6 +649,7 @@ impl ::core::fmt::Debug for TransactionBatch<'_> {
     let mut ds = f.debug_struct("TransactionBatch");
       ds.field("partition", &self.partition());
       ds.field("bytes", &self.bytes());
+      ds.field("name_tag", &self.name_tag());
       ds.finish()
   }
 }

@@ -249,7 +249,7 @@ tables! {
         local_retention_ms: Option<u64>,
         /// Time between two restore points. `None` keeps the current value, which defaults to five minutes.
         point_interval_ms: Option<u64>,
-        /// How long restore points are kept. `None` keeps the current value, which defaults to two days.
+        /// How long restore points are kept. `None` keeps the current value, which defaults to seven days.
         points_kept_ms: Option<u64>,
         /// Claims the bucket even if another copy of this cluster claimed it last, or if objects are missing from it.
         takes_over: bool,

@@ -9,6 +9,7 @@ use crate::error_code::ErrorCode;
 use crate::frame::FrameKind;
 use crate::generated::data as wire;
 use crate::ids::{Offset, PartitionId, ProducerId};
+use crate::jumps::Jumps;
 use crate::malformed::MalformedError;
 
 /// Maximum number of partitions in one `Fetch` or `Offsets` request.
@@ -118,7 +119,8 @@ pub struct FetchedPartition {
     /// offset.
     pub bytes: u32,
     /// A corrupt range after the returned entries. If the error is [`ErrorCode::RangeCorrupt`], the range contains the
-    /// requested offset. The range is never empty.
+    /// requested offset. If it is [`ErrorCode::OffsetOutOfRange`], the range is instead the part of the latest offset
+    /// jump that the reader has missed, which never had records. The range is never empty.
     pub corrupt: Option<Range<Offset>>,
 }
 
@@ -443,6 +445,8 @@ pub struct OffsetsAnswer {
     pub age_ms: Option<u64>,
     /// Timestamp of the record at `offset_at`. Set only for a search by timestamp, and only if that record is readable.
     pub timestamp: Option<i64>,
+    /// The offsets that restores and recoveries have skipped. Sent only if the reply has no other partition.
+    pub jumps: Jumps,
 }
 
 impl OffsetsReply {
@@ -451,6 +455,12 @@ impl OffsetsReply {
         let table = read_root::<wire::OffsetsReply>(control, TABLES_MAX)?;
         let partitions = table.partitions().unwrap_or_default();
         check(partitions.len() <= FETCH_PARTITIONS_MAX, "offsets reply: too many partitions")?;
+        let bounds = table.jumps().unwrap_or_default();
+        let bounds_max = if partitions.len() == 1 { 2 * Jumps::COUNT_MAX } else { 0 };
+        check(bounds.len() <= bounds_max && bounds.len() % 2 == 0, "offsets reply: jumps")?;
+        let jump_at = |at| Offset(bounds.get(at))..Offset(bounds.get(at + 1));
+        let jumps: Jumps = (0..bounds.len()).step_by(2).map(jump_at).collect();
+
         let mut partitions: Vec<_> = partitions
             .iter()
             .map(|answer| {
@@ -478,6 +488,7 @@ impl OffsetsReply {
                     offset_at,
                     age_ms,
                     timestamp,
+                    jumps,
                 })
             })
             .collect::<Result<_, _>>()?;
@@ -508,7 +519,12 @@ impl sealed::Table for OffsetsReply {
         }));
         let ends = self.partitions.iter().map(|answer| (answer.stable_end, answer.committed_end));
         let stable_ends = write_stable_ends(builder, ends);
-        let args = wire::OffsetsReplyArgs { partitions: Some(partitions), stable_ends };
+        let bounds: Vec<u64> = match &self.partitions[..] {
+            [only] => only.jumps.iter().flat_map(|jump| [jump.start.0, jump.end.0]).collect(),
+            _ => Vec::new(),
+        };
+        let jumps = (!bounds.is_empty()).then(|| builder.create_vector(&bounds));
+        let args = wire::OffsetsReplyArgs { partitions: Some(partitions), stable_ends, jumps };
         wire::OffsetsReply::create(builder, &args).as_union_value()
     }
 }

@@ -6,7 +6,9 @@ use super::{
     AckAction, Assigner, BucketAction, BucketIntegrity, BucketState, EditAction, GroupState,
     HealingState, LeaseEnd, PendingState, Severity, SlowOutcome, TransactionState,
 };
-use crate::ids::{BrokerId, Epoch, LaneId, Offset, PartitionId, ProducerId, ShardId, TopicId};
+use crate::ids::{
+    BrokerId, Epoch, LaneId, NameTag, Offset, PartitionId, ProducerId, ShardId, TopicId,
+};
 use crate::malformed::MalformedError;
 
 /// A type that a field of a table can have.
@@ -65,6 +67,16 @@ field!([] PartitionId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
 field!([] LaneId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
 field!([] TopicId, u32, u32, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Option<TopicId>, Option<u32>, Option<u32>, |value| Ok(value.map(TopicId)), |own, _| own.map(|id| id.0));
+field!(
+    [] NameTag, u8, u8,
+    |value| Self::from_wire(value).ok_or(MalformedError::new("name tag above 7")),
+    |own, _| own.to_wire()
+);
+field!(
+    [] Vec<TopicId>, Option<Vector<'a, u32>>, Option<WIPOffset<Vector<'a, u32>>>,
+    |value| Ok(value.iter().flatten().map(TopicId).collect()),
+    |own, builder| Some(builder.create_vector_from_iter(own.iter().map(|id| id.0)))
+);
 field!([] Offset, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] Epoch, u64, u64, |value| Ok(Self(value)), |own, _| own.0);
 field!([] ProducerId, u64, u64, |value| Ok(Self(value)), |own, _| own.0);

@@ -21,6 +21,9 @@ frame_kinds! {
         TopicDescribe = 36 => TopicDescribeReply = 37, READS;
         TopicDelete = 38 => TopicDeleteReply = 39, CHANGES;
         TopicAlter = 40 => TopicAlterReply = 41, CHANGES;
+        TopicUndelete = 44 => TopicUndeleteReply = 45, CHANGES;
+        TopicPurge = 46 => TopicPurgeReply = 47, CHANGES;
+        DeletedTopicList = 94 => DeletedTopicListReply = 95, READS;
         Status = 48 => StatusReply = 49, READS;
         ClusterStatus = 50 => ClusterStatusReply = 51, READS;
         Operate = 52 => OperateReply = 53, READS if check_only is true;

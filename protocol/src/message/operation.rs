@@ -273,7 +273,7 @@ pub enum FailedPrecondition {
     /// The disk of the lane's only replica has failed or is missing.
     #[error(
         "the only replica of lane {lane} is on a failed or missing disk of broker {broker}: restart \
-         the broker with that disk, or once with --accept-lost-files to give the records up"
+         the broker with that disk, or once with --accept-loss to give the records up"
     )]
     OnlyCopyLost { lane: LaneId, broker: BrokerId },
     /// The lane's only replica has entries that cannot be read, so no other broker can get a complete replica.

@@ -6,7 +6,7 @@ use flatbuffers::FlatBufferBuilder;
 use super::*;
 use crate::ErrorCode;
 use crate::generated::{session, status, topics};
-use crate::ids::*;
+use crate::ids::{NameTag, *};
 
 fn control_of<M: Message>(message: &M) -> Vec<u8> {
     let mut encoder = Encoder::new();
@@ -57,6 +57,9 @@ fn messages_at_all_limits_decode() {
     let reply = TopicDescribeReply {
         topic: TopicInfo {
             has_bucket: false,
+            generation: 1,
+            name_tag: NameTag::UNSTATED,
+            delete_grace_ms: 0,
             id: TopicId(1),
             name: "x".repeat(TOPIC_NAME_BYTES_MAX),
             configs: Vec::new(),

@@ -1,4 +1,4 @@
-//! Messages for creating, listing, describing, deleting and altering topics.
+//! Messages for creating, listing, describing, altering, deleting and undeleting topics.
 
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
@@ -16,7 +16,7 @@ use super::{
     STRING_BYTES_MAX, TABLES_MAX, check, message, read_root, read_root_within, sealed, text,
 };
 use crate::generated::topics as wire;
-use crate::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId, TopicId};
+use crate::ids::{BrokerId, Epoch, LaneId, NameTag, PartitionId, ShardId, TopicId};
 use crate::malformed::MalformedError;
 
 /// Maximum length of a topic name.
@@ -173,6 +173,13 @@ pub struct TopicInfo {
     pub replica_places: Vec<ReplicaPlace>,
     /// Whether the cluster writes to a bucket, in which case the tiered storage configs are in effect.
     pub has_bucket: bool,
+    /// Orders the topics that have had this name: a later one has a higher generation. It equals the id, unless the
+    /// topic has been undeleted.
+    pub generation: u32,
+    /// The tag that producers send with their batches.
+    pub name_tag: NameTag,
+    /// How long the topic could be undeleted if it were deleted now, in ms. 0 means that a deletion is final.
+    pub delete_grace_ms: u64,
 }
 
 impl TopicInfo {
@@ -237,6 +244,9 @@ fn topic_from_wire(topic: Option<wire::TopicInfo<'_>>) -> Result<TopicInfo, Malf
         brokers: brokers_from_wire(&topic)?,
         replica_places: replicas_from_wire(&topic)?,
         has_bucket: topic.has_bucket(),
+        generation: topic.generation().max(topic.id()),
+        name_tag: Field::read(topic.name_tag())?,
+        delete_grace_ms: topic.delete_grace_ms(),
     })
 }
 
@@ -274,6 +284,9 @@ fn topic_to_wire<'b>(
         replica_places,
         has_bucket: topic.has_bucket,
         replica_shards,
+        generation: if topic.generation == topic.id.0 { 0 } else { topic.generation },
+        name_tag: topic.name_tag.to_wire(),
+        delete_grace_ms: topic.delete_grace_ms,
     };
     wire::TopicInfo::create(builder, &args)
 }
@@ -353,12 +366,14 @@ tables! {
         it.name.len() <= STRING_BYTES_MAX => "topic describe: length of name",
     };
 
-    /// Request to delete a topic and its data.
+    /// Request to delete a topic. Its data is kept for a grace period, in which [`TopicUndelete`] can bring it back.
     TopicDelete, TopicDeleteArgs {
         /// Name of the topic.
         name: String as present,
         /// Timeout on the broker. 0 means no limit.
         timeout_ms: u32,
+        /// Whether to skip the grace period.
+        purge: bool,
     } where it {
         it.name.len() <= STRING_BYTES_MAX => "topic delete: length of name",
     };
@@ -369,6 +384,74 @@ tables! {
         /// Id of the deleted topic.
         id: TopicId,
     };
+
+    /// Request for a page of the topics that are in their grace period, ordered by id.
+    #[derive(Copy)]
+    DeletedTopicList, DeletedTopicListArgs {
+        /// Return only ids after this one. If 0, start with the first topic.
+        after: TopicId,
+    };
+
+    /// A topic that has been deleted, and can still be undeleted.
+    DeletedTopicSummary, DeletedTopicSummaryArgs {
+        /// Id of the topic. Several deleted topics may have the same name, but not the same id.
+        id: TopicId,
+        /// The name that the topic had.
+        name: String as present,
+        /// Number of partitions.
+        partitions: u32,
+        /// Number of replicas.
+        replicas: u8,
+        /// Time of the deletion, in ms since 1970.
+        deleted_at_ms: i64,
+        /// End of the grace period, in ms since 1970.
+        expires_at_ms: i64,
+    } where it {
+        it.name.len() <= STRING_BYTES_MAX => "deleted topic list reply: length of name",
+    };
+
+    /// A page of deleted topics.
+    DeletedTopicListReply, DeletedTopicListReplyArgs {
+        /// The topics, ordered by id. At most [`TOPIC_LIST_MAX`].
+        topics: Vec<DeletedTopicSummary>,
+        /// Whether more topics follow. Request them with the last id as `after`.
+        more: bool,
+    } where it {
+        it.topics.len() <= TOPIC_LIST_MAX => "deleted topic list reply: too many topics",
+    };
+
+    /// Request to bring back a deleted topic with its records, configs, group offsets and queues.
+    TopicUndelete, TopicUndeleteArgs {
+        /// Id of the deleted topic.
+        id: TopicId,
+        /// The topic's old name or a new one. No live topic may have this name.
+        name: String as present,
+    } where it {
+        it.name.len() <= STRING_BYTES_MAX => "topic undelete: length of name",
+    };
+
+    /// Request to end the grace period of deleted topics, which frees their data.
+    TopicPurge, TopicPurgeArgs {
+        /// Ids of deleted topics, at most [`TOPIC_LIST_MAX`]. Ids of live or purged topics are ignored.
+        ids: Vec<TopicId>,
+    } where it {
+        it.ids.len() <= TOPIC_LIST_MAX => "topic purge: too many topics",
+    };
+
+    /// Confirms a purge.
+    #[derive(Copy)]
+    TopicPurgeReply, TopicPurgeReplyArgs {
+        /// The metadata version in which the topics were purged.
+        version: u64,
+    };
+}
+
+impl TopicDelete {
+    /// A deletion with the usual grace period, and without a timeout.
+    #[must_use]
+    pub fn of(name: &str) -> Self {
+        Self { name: name.into(), timeout_ms: 0, purge: false }
+    }
 }
 
 messages! {
@@ -377,6 +460,16 @@ messages! {
     TopicDescribe,
     TopicDelete,
     TopicDeleteReply,
+    DeletedTopicList,
+    DeletedTopicListReply: TOPIC_LIST_MAX,
+    TopicUndelete,
+    TopicPurge,
+    TopicPurgeReply,
+}
+
+topic_reply! {
+    /// The reply to a [`TopicUndelete`].
+    TopicUndeleteReply, TopicUndeleteReplyArgs
 }
 
 topic_reply! {
@@ -459,3 +552,4 @@ message!(TopicCreateReply);
 message!(TopicDescribeReply);
 message!(TopicAlter);
 message!(TopicAlterReply);
+message!(TopicUndeleteReply);

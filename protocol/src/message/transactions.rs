@@ -14,7 +14,7 @@ use super::{
 use crate::batch::PRODUCER_EPOCH_MAX;
 use crate::checksum::crc32c;
 use crate::generated::transactions as wire;
-use crate::ids::{Epoch, Offset, PartitionId, ProducerId};
+use crate::ids::{Epoch, NameTag, Offset, PartitionId, ProducerId};
 use crate::malformed::MalformedError;
 
 /// The internal topic with the state of all transactional ids. Brokers create it when a client first describes it.
@@ -146,6 +146,8 @@ tables! {
         partition: PartitionId,
         /// The batch. It carries the same producer id and epoch as the enclosing write.
         bytes: Option<Vec<u8>>,
+        /// The tag from the topic's description.
+        name_tag: NameTag,
     };
 
     /// The acceptance of one job, which takes effect if the transaction commits.

@@ -3,7 +3,7 @@
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::frame::FrameKind;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{NameTag, PartitionId};
 use corelog_protocol::produce::Produce;
 use corelog_protocol::{Durability, ErrorCode};
 
@@ -74,6 +74,7 @@ fn wire_page_example_equals_the_encoded_frame() {
     let batch = builder.finish();
     let produce = Produce {
         partition: PartitionId(7),
+        name_tag: NameTag::UNSTATED,
         timeout_ms: 0,
         durability: Durability::QuorumDurable,
         want_stages: false,

@@ -22,7 +22,7 @@ pub use cluster::*;
 use corelog_protocol::batch::{BatchBuilder, Header, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::frame::FrameHeader;
-use corelog_protocol::ids::*;
+use corelog_protocol::ids::{NameTag, *};
 use corelog_protocol::message::*;
 use corelog_protocol::peer::{PeerClaim, PeerHello, PeerIdentity};
 use corelog_protocol::preamble::Preamble;
@@ -87,6 +87,7 @@ pub fn preamble() -> Preamble {
 pub fn produce() -> Produce {
     Produce {
         partition: PartitionId(0x0403_0201),
+        name_tag: NameTag::UNSTATED,
         timeout_ms: 30_000,
         durability: Durability::QuorumDurable,
         want_stages: true,
@@ -297,6 +298,7 @@ pub fn offsets_reply() -> OffsetsReply {
     OffsetsReply {
         partitions: vec![
             OffsetsAnswer {
+                jumps: Default::default(),
                 partition: PartitionId(7),
                 error: None,
                 log_start: Offset(10),
@@ -307,6 +309,7 @@ pub fn offsets_reply() -> OffsetsReply {
                 timestamp: None,
             },
             OffsetsAnswer {
+                jumps: Default::default(),
                 partition: PartitionId(8),
                 error: Some(ErrorCode::Recovering),
                 log_start: Offset(0),
@@ -330,6 +333,9 @@ fn topic_info() -> TopicInfo {
     };
     TopicInfo {
         has_bucket: false,
+        generation: 5,
+        name_tag: NameTag::UNSTATED,
+        delete_grace_ms: 0,
         id: TopicId(5),
         name: "orders".into(),
         configs: Vec::new(),
@@ -417,11 +423,50 @@ pub fn topic_describe_reply_racks() -> TopicDescribeReply {
 }
 
 pub fn topic_delete() -> TopicDelete {
-    TopicDelete { name: "orders".into(), timeout_ms: 5_000 }
+    TopicDelete { name: "orders".into(), timeout_ms: 5_000, purge: false }
 }
 
 pub fn topic_delete_reply() -> TopicDeleteReply {
     TopicDeleteReply { id: TopicId(5) }
+}
+
+pub fn topic_delete_purge() -> TopicDelete {
+    TopicDelete { purge: true, ..topic_delete() }
+}
+
+pub fn deleted_topic_list() -> DeletedTopicList {
+    DeletedTopicList { after: TopicId(4) }
+}
+
+pub fn deleted_topic_list_reply() -> DeletedTopicListReply {
+    let topic = DeletedTopicSummary {
+        id: TopicId(5),
+        name: "orders".into(),
+        partitions: 2,
+        replicas: 3,
+        deleted_at_ms: 1_700_000_000_000,
+        expires_at_ms: 1_700_259_200_000,
+    };
+    DeletedTopicListReply { topics: vec![topic], more: true }
+}
+
+pub fn topic_undelete() -> TopicUndelete {
+    TopicUndelete { id: TopicId(5), name: "orders".into() }
+}
+
+pub fn topic_undelete_reply() -> TopicUndeleteReply {
+    let name_tag = NameTag::after_renames(1);
+    TopicUndeleteReply {
+        topic: TopicInfo { generation: 9, name_tag, delete_grace_ms: 259_200_000, ..topic_info() },
+    }
+}
+
+pub fn topic_purge() -> TopicPurge {
+    TopicPurge { ids: vec![TopicId(5), TopicId(7)] }
+}
+
+pub fn topic_purge_reply() -> TopicPurgeReply {
+    TopicPurgeReply { version: 91 }
 }
 
 pub fn topic_alter() -> TopicAlter {
@@ -656,8 +701,14 @@ macro_rules! for_each_message {
         $call!(TopicListReply: topic_list_reply);
         $call!(TopicDescribe: topic_describe);
         $call!(TopicDescribeReply: topic_describe_reply, topic_describe_reply_cluster, topic_describe_reply_racks);
-        $call!(TopicDelete: topic_delete);
+        $call!(TopicDelete: topic_delete, topic_delete_purge);
         $call!(TopicDeleteReply: topic_delete_reply);
+        $call!(DeletedTopicList: deleted_topic_list);
+        $call!(DeletedTopicListReply: deleted_topic_list_reply);
+        $call!(TopicUndelete: topic_undelete);
+        $call!(TopicUndeleteReply: topic_undelete_reply);
+        $call!(TopicPurge: topic_purge);
+        $call!(TopicPurgeReply: topic_purge_reply);
         $call!(TopicAlter: topic_alter, topic_alter_bare, topic_alter_configs);
         $call!(TopicAlterReply: topic_alter_reply, topic_alter_reply_configs);
         $call!(DeleteRecords: delete_records);

@@ -1,7 +1,7 @@
 //! Sample messages for transactions and read committed.
 
 use corelog_protocol::batch::TransactionOutcome;
-use corelog_protocol::ids::*;
+use corelog_protocol::ids::{NameTag, *};
 use corelog_protocol::message::*;
 
 const PRODUCER: ProducerId = ProducerId(0x0123_4567_89ab_cdef);
@@ -59,7 +59,11 @@ pub fn transaction_write() -> TransactionWrite {
         epoch: 3,
         atomic_number: 0,
         sent_before: true,
-        batches: vec![TransactionBatch { partition: PartitionId(7), bytes: Some(super::batch()) }],
+        batches: vec![TransactionBatch {
+            partition: PartitionId(7),
+            bytes: Some(super::batch()),
+            name_tag: NameTag::UNSTATED,
+        }],
         acceptances: vec![TransactionAcceptance {
             partition,
             queue: "mail".into(),

@@ -205,7 +205,7 @@ impl Driver for Corelog {
         let mut names = Vec::new();
         self.created.take(&mut names);
         for name in &names {
-            match self.client.admin().delete_topic(name) {
+            match self.client.admin().delete_and_purge_topic(name) {
                 Err(corelog::Error::UnknownTopic(_)) => {}
                 deleted => deleted?,
             }

@@ -37,7 +37,7 @@ impl Admin {
     }
 
     pub fn delete_topic(&mut self, name: &str) -> Result<()> {
-        let request = TopicDelete { name: name.to_owned(), timeout_ms: 10_000 };
+        let request = TopicDelete { name: name.to_owned(), timeout_ms: 10_000, purge: true };
         self.ask(&request, FrameKind::TopicDeleteReply).map(drop)
     }
 

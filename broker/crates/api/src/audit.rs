@@ -36,7 +36,8 @@ pub struct AuditEvent {
 /// The client that caused an event.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Actor {
-    /// `native`, `kafka` or `admin`, or `host` for a change to the broker's files.
+    /// `native`, `kafka` or `admin`. It is `host` for a change to the broker's files, and `controller` for a change
+    /// that no client has requested.
     pub port: &'static str,
     pub address: IpAddr,
     /// The client's principal. Empty unless the client named an existing user, because an unknown name may be a
@@ -153,6 +154,13 @@ impl AuditEvent {
         let actor = Actor { port: "host", address, principal: "superuser".into(), mechanism: "" };
         let ChangeDescription { operation, resource, details } = change;
         Self { resource, details, ..Self::new(actor, operation, AuditResult::Done, "") }
+    }
+
+    /// A change that the controller has made on its own initiative.
+    pub fn of_controller(change: ChangeDescription, reason: &str) -> Self {
+        let mut event = Self { reason: reason.into(), ..Self::on_host(change) };
+        event.actor.port = "controller";
+        event
     }
 
     /// Estimates the event's memory use.

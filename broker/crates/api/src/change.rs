@@ -30,7 +30,7 @@ impl ChangeDescription {
         Self::new(operation, "Cluster")
     }
 
-    pub(crate) fn of_topic(operation: &'static str, name: &str) -> Self {
+    pub fn of_topic(operation: &'static str, name: &str) -> Self {
         Self::new(operation, format_args!("Topic:{name}"))
     }
 

@@ -274,6 +274,8 @@ pub enum Bug {
     /// A transactional producer from before a restore can continue its transaction. Checked by `check/transactions.rs`
     /// (I30): a transaction is either complete or absent after a restore. Tested by a named scenario, not by seeds.
     RestoreKeepsProducer,
+    /// Records are evicted without being read back from the bucket. Violates I27. Tested by a named scenario.
+    EvictsUnverified,
 }
 
 impl Bug {
@@ -283,6 +285,7 @@ impl Bug {
         Bug::SweepsUnfinishedUpload,
         Bug::RepairListsForeignPack,
         Bug::RestoreKeepsProducer,
+        Bug::EvictsUnverified,
     ];
 
     /// Consumer group bugs, caught by the simulator with `--groups`.

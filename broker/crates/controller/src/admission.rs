@@ -39,7 +39,7 @@ pub enum AdmissionWait {
     FormerRuns,
     NoMetadataQuorum,
     NoLaneQuorum,
-    /// A lane has no quorum, and the bucket may have records that the lane's other replicas lack. `--accept-lost-files`
+    /// A lane has no quorum, and the bucket may have records that the lane's other replicas lack. `--accept-loss`
     /// has no effect in this case.
     BucketMayHaveMore,
     /// Only the controller leader knows whether anything is blocking the admission.
@@ -92,12 +92,12 @@ impl AdmissionWait {
             }
             Self::NoLaneQuorum => {
                 "start the other brokers, or put the former disk back; to give up the records that only \
-                 it had, start this broker once with --accept-lost-files, while the other brokers run"
+                 it had, start this broker once with --accept-loss, while the other brokers run"
             }
             Self::BucketMayHaveMore => {
                 "start the other brokers, or put the former disk back; otherwise the bucket may have more \
                  than the other replicas: stop all brokers, and `corelogd recover --dry-run` compares them; \
-                 --accept-lost-files takes effect only after `corelog bucket detach`"
+                 --accept-loss takes effect only after `corelog bucket detach`"
             }
             Self::Pending => {
                 "keep the other brokers running: it then copies its data automatically"

@@ -239,7 +239,7 @@ pub struct InspectionResult {
 impl Default for BucketSettings {
     fn default() -> Self {
         const DAY_MS: u64 = 24 * 3_600_000;
-        Self { local_retention_ms: DAY_MS, point_interval_ms: 300_000, points_kept_ms: 2 * DAY_MS }
+        Self { local_retention_ms: DAY_MS, point_interval_ms: 300_000, points_kept_ms: 7 * DAY_MS }
     }
 }
 
@@ -257,6 +257,13 @@ impl BucketSettings {
     /// Number of newer restore points that must exist before a restore point expires.
     pub fn point_count(&self) -> u64 {
         self.points_kept_ms.div_ceil(self.point_interval_ms.max(1)).max(1)
+    }
+}
+
+impl Points {
+    /// The attempt that produced the newest restore point. `None` once a later attempt has received a number.
+    pub fn stored_attempt(&self) -> Option<u64> {
+        self.newest.is_some_and(|newest| newest.number == self.number).then_some(self.attempt)
     }
 }
 
@@ -315,7 +322,11 @@ impl BucketRecord {
             (Some(old), BucketChange::Attach { url, settings, takes_over })
                 if cluster_version >= CLUSTER_VERSION_0_5 =>
             {
-                old.attach_again(url, *settings, *takes_over, version)
+                // The claim may be lost even if the cluster has not noticed yet, so a takeover always makes a new one.
+                let is_own =
+                    cluster_version > CLUSTER_VERSION_0_5 && old.is_owner() && *old.url == **url;
+                let claims_again = *takes_over && (is_own || old.is_emptied());
+                old.attach_again(url, *settings, *takes_over, claims_again, version)
             }
             (_, BucketChange::Attach { url, settings, takes_over }) => {
                 Self::attach(old, url, *settings, *takes_over, version)
@@ -359,17 +370,18 @@ impl BucketRecord {
         }
     }
 
-    /// Like [`Self::attach`], with two differences. The settings stay unchanged if attaching fails. And if the cluster
-    /// owns the bucket but its claim is missing, the cluster makes a new claim.
+    /// Like [`Self::attach`], with two differences. The settings stay unchanged if attaching fails. And with
+    /// `claims_again`, the cluster makes a new claim even if it owns the bucket.
     fn attach_again(
         &self,
         url: &str,
         wanted: BucketSettings,
         takes_over: bool,
+        claims_again: bool,
         version: u64,
     ) -> Option<Self> {
         let mut old = self.clone();
-        if self.is_emptied() && takes_over {
+        if claims_again {
             old.give_up(DETACHED);
         }
 

@@ -29,6 +29,9 @@
 //! tag 55 BrokerAdmit:   broker u32, incarnation u64, accepts_loss u8
 //! tag 60 PauseHealing:  check_only u8, is_paused u8
 //! tag 65 Bucket:        a change, see `bucket.rs`
+//! tag 85, tag 86:       as tag 2 and tag 13, then grace_ms u64
+//! tag 87 TopicUndelete: topic u32, name
+//! tag 88 TopicsPurge:   count u32, count x topic u32
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
 //!           13 refused change of access, with its reason as u8, 14 share used up, 15 protected
@@ -49,10 +52,11 @@ use super::broker::BrokerRecord;
 use super::bucket::BucketChange;
 use super::command::{Command, read_creator, read_group, read_marks, read_name};
 use super::config::{ConfigEdit, TopicConfigs};
+use super::deleted::PurgeReason;
 use super::group_configs::GroupConfigEdit;
 use super::operation::{self, Observed};
 use super::state::{Outcome, State};
-use super::topic::{KeyConflict, TopicChanges};
+use super::topic::{KeyConflict, Topic, TopicChanges};
 
 const FORMAT: u8 = 3;
 
@@ -71,10 +75,21 @@ pub enum Change {
     },
     TopicDelete {
         name: Box<str>,
+        /// The grace period. 0 purges the topic at once, and is the only valid value before cluster version 5.
+        grace_ms: u64,
     },
     /// Deletes a topic by id, so that a newer topic of the same name is never deleted.
     TopicDeleteById {
         topic: TopicId,
+        grace_ms: u64,
+    },
+    TopicUndelete {
+        topic: TopicId,
+        name: Box<str>,
+    },
+    /// Ends the grace period of deleted topics at an operator's request.
+    TopicsPurge {
+        topics: Vec<TopicId>,
     },
     TopicAlter {
         name: Box<str>,
@@ -192,16 +207,25 @@ impl Change {
                 }
                 Ok(command.with_creator(creator.as_ref()))
             }
-            Self::TopicDelete { name } => match state.topic(name) {
-                Some(_) => Ok(Command::TopicDelete { name: name.clone() }),
-                None => Err(Outcome::UnknownTopic),
-            },
-            // Deleting by name is safe here. A creation is proposed only while its name is free, so no other topic can
-            // take this name before the command applies.
-            Self::TopicDeleteById { topic } => match state.topic_with_id(*topic) {
-                Some(topic) => Ok(Command::TopicDelete { name: topic.name.clone() }),
-                None => Err(Outcome::UnknownTopic),
-            },
+            Self::TopicDelete { name, grace_ms } => {
+                Ok(deletion(state.topic(name).ok_or(Outcome::UnknownTopic)?, *grace_ms))
+            }
+            &Self::TopicDeleteById { topic, grace_ms } => {
+                Ok(deletion(state.topic_with_id(topic).ok_or(Outcome::UnknownTopic)?, grace_ms))
+            }
+            Self::TopicUndelete { topic, name } => {
+                state.deleted_topics().get(*topic).ok_or(Outcome::UnknownTopic)?;
+                if state.topic(name).is_some() {
+                    return Err(Outcome::TopicExists);
+                }
+                Ok(Command::TopicUndelete { topic: *topic, name: name.clone() })
+            }
+            Self::TopicsPurge { topics } => {
+                if topics.iter().all(|id| state.deleted_topics().get(*id).is_none()) {
+                    return Err(Outcome::UnknownTopic);
+                }
+                Ok(state.topics_purge(topics.clone(), PurgeReason::Requested))
+            }
             Self::TopicAlter { name, changes, edits } => state.topic_alter(name, *changes, edits),
             Self::TopicExtend { name, lane, creator } => {
                 let command = state.topic_extend(name, *lane)?.with_creator(creator.as_ref());
@@ -260,6 +284,15 @@ impl Change {
     }
 }
 
+fn deletion(topic: &Topic, grace_ms: u64) -> Command {
+    if grace_ms == 0 {
+        // Deleting by name is safe here. A creation or an undelete is proposed only while its name is free, so no other
+        // topic can take this name before the command applies.
+        return Command::TopicDeleteAndPurge { name: topic.name.clone() };
+    }
+    Command::TopicDelete { topic: topic.id, deleted_at: Wall(0), grace_ms }
+}
+
 impl ChangeRequest {
     pub fn encode(&self) -> Vec<u8> {
         codec::encode(FORMAT, &self.token, &self.change)
@@ -279,7 +312,8 @@ impl Variants for Change {
             Self::TopicCreate { beside: Some(_), .. } => 21,
             Self::TopicCreate { creator: None, .. } => 1,
             Self::TopicCreate { .. } => 15,
-            Self::TopicDelete { .. } => 2,
+            Self::TopicDelete { grace_ms: 0, .. } => 2,
+            Self::TopicDelete { .. } => 85,
             Self::TopicAlter { .. } => 3,
             Self::BrokerRegister { .. } => 4,
             Self::BrokerAdmit { .. } => 55,
@@ -289,7 +323,10 @@ impl Variants for Change {
             Self::TopicSetQueues { marks, .. } if marks.is_empty() => 19,
             Self::TopicSetQueues { .. } => 45,
             Self::GroupAlter { .. } => 20,
-            Self::TopicDeleteById { .. } => 13,
+            Self::TopicDeleteById { grace_ms: 0, .. } => 13,
+            Self::TopicDeleteById { .. } => 86,
+            Self::TopicUndelete { .. } => 87,
+            Self::TopicsPurge { .. } => 88,
             Self::Access { .. } => 14,
             Self::Bucket { .. } => 65,
             Self::Charged { .. } => 40,
@@ -320,8 +357,18 @@ impl Variants for Change {
                 change.write_fields(writer);
             }
             Self::Bucket { change } => writer.put(change),
-            Self::TopicDelete { name } => writer.put(name),
-            Self::TopicDeleteById { topic } => writer.put(topic),
+            Self::TopicDelete { name, grace_ms: 0 } => writer.put(name),
+            Self::TopicDelete { name, grace_ms } => {
+                writer.put(name);
+                writer.put(grace_ms);
+            }
+            Self::TopicDeleteById { topic, grace_ms: 0 } => writer.put(topic),
+            Self::TopicDeleteById { topic, grace_ms } => writer.put(&(*topic, *grace_ms)),
+            Self::TopicUndelete { topic, name } => {
+                writer.put(topic);
+                writer.put(name);
+            }
+            Self::TopicsPurge { topics } => writer.put(topics),
             Self::TopicAlter { name, changes, edits } => {
                 writer.put(name);
                 writer.put(changes);
@@ -379,7 +426,11 @@ impl Variants for Change {
                 beside: Some(reader.get()?),
                 creator: reader.get::<bool>()?.then(|| read_creator(reader)).transpose()?,
             },
-            2 => Self::TopicDelete { name: read_name(reader)? },
+            2 => Self::TopicDelete { name: read_name(reader)?, grace_ms: 0 },
+            85 => Self::TopicDelete {
+                name: read_name(reader)?,
+                grace_ms: reader.get_if(|ms| *ms > 0)?,
+            },
             3 => Self::TopicAlter {
                 name: read_name(reader)?,
                 changes: reader.get()?,
@@ -403,7 +454,13 @@ impl Variants for Change {
                 marks: if tag == 45 { read_marks(reader)? } else { Vec::new() },
             },
             20 => Self::GroupAlter { group: read_group(reader)?, edits: reader.get()? },
-            13 => Self::TopicDeleteById { topic: reader.get()? },
+            13 => Self::TopicDeleteById { topic: reader.get()?, grace_ms: 0 },
+            86 => Self::TopicDeleteById {
+                topic: reader.get()?,
+                grace_ms: reader.get_if(|ms| *ms > 0)?,
+            },
+            87 => Self::TopicUndelete { topic: reader.get()?, name: read_name(reader)? },
+            88 => Self::TopicsPurge { topics: reader.get()? },
             14 => Self::Access { now: reader.get()?, edits: reader.get()? },
             65 => Self::Bucket { change: reader.get()? },
             40 => {
@@ -539,12 +596,16 @@ mod tests {
                 lane: LaneId(3),
                 creator: Principal::user("shop").ok(),
             },
-            Change::TopicDeleteById { topic: TopicId(3) },
+            Change::TopicDeleteById { topic: TopicId(3), grace_ms: 0 },
             Change::Charged {
                 account: Account::of_client([10, 0, 0, 1].into(), "shop"),
                 change: Box::new(Change::GroupAlter { group: "mails".into(), edits: Vec::new() }),
             },
-            Change::TopicDelete { name: "orders".into() },
+            Change::TopicDelete { name: "orders".into(), grace_ms: 0 },
+            Change::TopicDelete { name: "orders".into(), grace_ms: 9 },
+            Change::TopicDeleteById { topic: TopicId(4), grace_ms: 9 },
+            Change::TopicUndelete { topic: TopicId(4), name: "orders".into() },
+            Change::TopicsPurge { topics: vec![TopicId(4)] },
             Change::InLanes {
                 lanes: vec![LaneId(2), LaneId(1)],
                 change: Box::new(Change::TopicAlter { name: "a".into(), changes, edits: vec![] }),
@@ -618,7 +679,7 @@ mod tests {
 
     #[test]
     fn request_with_invalid_topic_name_is_refused() {
-        let change = Change::TopicDelete { name: "a b".into() };
+        let change = Change::TopicDelete { name: "a b".into(), grace_ms: 0 };
         let bytes = ChangeRequest { token: 1, change }.encode();
         assert_eq!(ChangeRequest::decode(&bytes), Err(DecodeError));
     }

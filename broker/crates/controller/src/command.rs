@@ -4,7 +4,7 @@
 //! crc32c u32 (of all that follows) | format u8 = 5 | tag u8 | 0 u16 | fields
 //! tag 1 Boot:               count u32, count x set              lanes 1, 2, 3, ...
 //! tag 2 TopicCreate:        name, configs, count u32, count x lane u32
-//! tag 3 TopicDelete:        name
+//! tag 3 TopicDeleteAndPurge: name
 //! tag 4 TopicAlter:         topic u32, changes, edits, lanes_from u32, count u32, count x lane u32
 //! tag 5 BrokerRegister:     broker
 //! tag 6 BrokerRemove:       broker u32
@@ -39,6 +39,9 @@
 //! tag 65 Bucket:            a change, see `bucket.rs`
 //! tag 80 PoolLanesAdd:      pool, then as tag 16
 //! tag 81 LaneGive:          lane u32, then 0 u8, or 1 u8 and the pool
+//! tag 85 TopicDelete:       topic u32, deleted_at i64, grace_ms u64
+//! tag 86 TopicUndelete:     topic u32, name
+//! tag 87 TopicsPurge:       count u32, count x topic u32, reason u8, version_max u64
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -75,6 +78,7 @@ use super::access::CertificateNaming;
 use super::broker::BrokerRecord;
 use super::bucket::BucketChange;
 use super::config::{ConfigEdit, TopicConfigs};
+use super::deleted::PurgeReason;
 use super::group_configs::GroupConfigEdit;
 use super::lane::{LaneReplica, is_valid_replica_set};
 use super::topic::{TopicChanges, is_valid_name};
@@ -125,8 +129,27 @@ pub enum Command {
         account: Account,
         command: Box<Command>,
     },
+    /// Deletes a topic, and keeps its data for a grace period. See `state/deletion.rs`.
     TopicDelete {
+        topic: TopicId,
+        /// Set by [`Self::at`].
+        deleted_at: Wall,
+        grace_ms: u64,
+    },
+    /// Deletes a topic without a grace period.
+    TopicDeleteAndPurge {
         name: Box<str>,
+    },
+    /// Makes a deleted topic live again under this name.
+    TopicUndelete {
+        topic: TopicId,
+        name: Box<str>,
+    },
+    /// Ends the grace period of these topics, unless they were deleted after metadata version `version_max`.
+    TopicsPurge {
+        topics: Vec<TopicId>,
+        reason: PurgeReason,
+        version_max: u64,
     },
     /// Changes settings or adds partitions. Identifies the topic by id, so that it never affects a newer topic of the
     /// same name.
@@ -300,6 +323,19 @@ impl Command {
         }
     }
 
+    /// Sets the time of a topic deletion. Any other command is returned unchanged.
+    ///
+    /// The controller leader supplies the time, because a broker whose clock is wrong does not keep that role.
+    #[must_use]
+    pub fn at(self, now: Wall) -> Self {
+        match self {
+            Self::TopicDelete { topic, grace_ms, .. } => {
+                Self::TopicDelete { topic, deleted_at: now, grace_ms }
+            }
+            command => command,
+        }
+    }
+
     /// Puts a topic's new partitions into these lanes. Returns `None` unless the command adds exactly that many
     /// partitions.
     pub(crate) fn in_lanes(mut self, chosen: &[LaneId]) -> Option<Self> {
@@ -329,7 +365,7 @@ impl Command {
 variants!(Command {
     1 => Boot { lanes(read_sets) },
     2 => TopicCreate { name(read_name), configs, lanes },
-    3 => TopicDelete { name },
+    3 => TopicDeleteAndPurge { name },
     4 => TopicAlter { topic, changes, edits, lanes_from, lanes },
     5 => BrokerRegister { record },
     6 => BrokerRemove { id },
@@ -364,6 +400,9 @@ variants!(Command {
     65 => Bucket { change },
     80 => PoolLanesAdd { pool, first, lanes(read_sets) },
     81 => LaneGive { lane, pool(read_optional, write_optional) },
+    85 => TopicDelete { topic, deleted_at, grace_ms },
+    86 => TopicUndelete { topic, name(read_name) },
+    87 => TopicsPurge { topics, reason, version_max },
 });
 
 pub(crate) fn read_marks(reader: &mut Reader<'_>) -> Result<Vec<u64>, DecodeError> {
@@ -433,7 +472,14 @@ mod tests {
                 configs,
                 lanes: vec![LaneId(2), LaneId(1)],
             },
-            Command::TopicDelete { name: "orders".into() },
+            Command::TopicDeleteAndPurge { name: "orders".into() },
+            Command::TopicDelete { topic: TopicId(4), deleted_at: Wall(7), grace_ms: 9 },
+            Command::TopicUndelete { topic: TopicId(4), name: "orders".into() },
+            Command::TopicsPurge {
+                topics: vec![TopicId(4)],
+                reason: PurgeReason::Expired,
+                version_max: 8,
+            },
             Command::TopicSetOrdered { topic: TopicId(3), is_ordered: true },
             Command::TopicSetQueues { topic: TopicId(3), digest: 64 },
             Command::TopicMarkQueues { topic: TopicId(3), digest: 64, marks: vec![5, 6] },

@@ -107,6 +107,7 @@ impl Failover {
             LaneReport::Reassigned { .. }
             | LaneReport::Files(_)
             | LaneReport::Disks(_)
+            | LaneReport::Deleted(_)
             | LaneReport::DiskMoveEnded { .. } => return,
             LaneReport::FenceAnswered(answer) => {
                 self.lanes.entry(answer.lane).or_default().on_fence_answer(from, &answer, now);

@@ -7,6 +7,7 @@ use corelog_base::limits::CLUSTER_VERSION;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, TopicId};
 
 use super::command::Command;
+use super::deleted::Purge;
 use super::raft::{LogReplay, Payload, Recovered};
 use super::state::{Outcome, State};
 use super::view::View;
@@ -113,18 +114,20 @@ impl Metadata {
         }
     }
 
-    /// Applies a committed command. Returns `None` if a newer release wrote the command, because this release cannot
-    /// know the command's effect.
-    pub fn apply(&mut self, command: &[u8]) -> Option<Outcome> {
+    /// Applies a committed command, and returns its outcome and the purges that it has caused. Returns `None` if a newer
+    /// release wrote the command, because this release cannot know the command's effect.
+    pub fn apply(&mut self, command: &[u8]) -> Option<(Outcome, Vec<Purge>)> {
         let Ok(command) = Command::decode(command) else {
             self.is_failed = true;
             return None;
         };
-        let outcome = self.state.apply(&command);
+        let mut purges = Vec::new();
+        let outcome = self.state.apply_and_list_purges(&command, &mut purges);
         self.has_changed = true;
         if let Outcome::Done(topic) = outcome {
             self.changed_topics.push(topic);
         }
+        self.changed_topics.extend(purges.iter().map(|purge| purge.deleted.topic.id));
 
         // Check the state rather than the command, because the appointment may have been rejected.
         if let Command::LaneLeader { lane, .. } = command
@@ -133,7 +136,7 @@ impl Metadata {
         {
             Arc::make_mut(&mut self.led_elsewhere).insert(lane.id, lane.epoch);
         }
-        Some(outcome)
+        Some((outcome, purges))
     }
 
     /// Replaces the state with a snapshot from the leader. Returns false if this release cannot read the snapshot.

@@ -1,13 +1,14 @@
 //! The replicated metadata state machine. [`State::apply`] is the only way to change it.
 //!
 //! This file handles topics and partitions. `brokers.rs` and `lanes.rs` hold the rules for brokers and lanes,
-//! `files.rs` those for disks and erasure, `creators.rs` the partition quota, and `shares.rs` the per-account shares.
-//! `admissions.rs` lets empty disks replace lost ones, `naming.rs` decides how certificates map to principals, and
-//! `image.rs` serializes the state for snapshots.
+//! `files.rs` those for disks and erasure, `deletion.rs` those for deleted topics, `creators.rs` the partition quota,
+//! and `shares.rs` the per-account shares. `admissions.rs` lets empty disks replace lost ones, `naming.rs` decides how
+//! certificates map to principals, and `image.rs` serializes the state for snapshots.
 
 mod admissions;
 mod brokers;
 mod creators;
+mod deletion;
 mod files;
 mod image;
 mod lanes;
@@ -31,6 +32,7 @@ use super::broker::BrokerRecord;
 use super::bucket::{BucketChange, BucketRecord};
 use super::command::Command;
 use super::config::{ConfigEdit, ConfigKey, TopicConfigs};
+use super::deleted::{DeletedTopics, Purge};
 use super::group_configs::{GroupConfigEdit, GroupConfigs};
 use super::lane::LaneRecord;
 use super::placement::place_partitions;
@@ -45,7 +47,7 @@ use super::topic::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     Done(TopicId),
-    /// The change to brokers, lanes, access control or a group's configs has taken effect.
+    /// The purge, or the change to brokers, lanes, access control or a group's configs, has taken effect.
     Applied,
     TopicExists,
     UnknownTopic,
@@ -96,7 +98,11 @@ pub struct State {
     draining: Vec<BrokerId>,
     topics: RedBlackTreeMapSync<TopicId, Arc<Topic>>,
     topic_by_name: RedBlackTreeMapSync<Box<str>, TopicId>,
-    /// The topic that owns each partition range, keyed by the range's first id.
+    /// The topics that are in their grace period.
+    deleted: DeletedTopics,
+    /// See [`Self::last_undelete`].
+    last_undelete: u32,
+    /// The live or deleted topic that owns each partition range, keyed by the range's first id.
     topic_by_range: RedBlackTreeMapSync<PartitionId, TopicId>,
     /// Number of partitions per lane, excluding deleted ones. Indexed like `lanes`.
     partition_counts: Vec<u32>,
@@ -107,9 +113,9 @@ pub struct State {
     holders: Holders,
     next_topic: u32,
     next_partition: u32,
-    /// Partitions of deleted topics, sorted and merged. A partition's data is deleted only if the partition is listed
+    /// Partitions of purged topics, sorted and merged. A partition's data is removed only if the partition is listed
     /// here, never merely because the partition is missing elsewhere.
-    deleted: Vec<PartitionRange>,
+    purged: Vec<PartitionRange>,
     access: AccessTable,
 }
 
@@ -175,8 +181,8 @@ impl State {
     pub fn next_partition(&self) -> PartitionId {
         PartitionId(self.next_partition)
     }
-    pub fn deleted(&self) -> &[PartitionRange] {
-        &self.deleted
+    pub fn purged(&self) -> &[PartitionRange] {
+        &self.purged
     }
     pub fn topics(&self) -> &RedBlackTreeMapSync<TopicId, Arc<Topic>> {
         &self.topics
@@ -188,10 +194,6 @@ impl State {
         self.topics.get(&id)
     }
 
-    /// Whether this id belonged to a topic that has been deleted.
-    pub fn is_topic_deleted(&self, id: TopicId) -> bool {
-        id.0 < self.next_topic && !self.topics.contains_key(&id)
-    }
     /// The group's configs, or `None` if it has none.
     pub fn group_configs(&self, group: &str) -> Option<&GroupConfigs> {
         self.group_configs.get(group)
@@ -224,12 +226,6 @@ impl State {
     ) -> impl Iterator<Item = (PartitionId, &Arc<Topic>)> {
         let ranges = self.topic_by_range.range(first..);
         ranges.filter_map(|(first, id)| Some((*first, self.topics.get(id)?)))
-    }
-
-    /// Number of topics that have been deleted so far.
-    pub fn deleted_topic_count(&self) -> usize {
-        // Id 0 is never assigned.
-        (self.next_topic as usize).saturating_sub(1 + self.topics.size())
     }
 
     /// Number of partitions of all topics.
@@ -379,7 +375,22 @@ impl State {
 
     /// Applies a committed command. A rejected command changes only the version.
     pub fn apply(&mut self, command: &Command) -> Outcome {
+        self.apply_and_list_purges(command, &mut Vec::new())
+    }
+
+    /// Like [`Self::apply`], and adds the deleted topics that the command has purged to `purges`.
+    pub(crate) fn apply_and_list_purges(
+        &mut self,
+        command: &Command,
+        purges: &mut Vec<Purge>,
+    ) -> Outcome {
         self.version += 1;
+        let outcome = self.execute(command, purges);
+        self.purge_to_fit(purges);
+        outcome
+    }
+
+    fn execute(&mut self, command: &Command, purges: &mut Vec<Purge>) -> Outcome {
         match command {
             Command::Boot { lanes } => self.boot(lanes),
             Command::LanesAdd { first, lanes } => self.add_lanes(None, *first, lanes),
@@ -391,8 +402,15 @@ impl State {
             Command::TopicCreateAs { creator, name, configs, lanes } => {
                 self.create_as(creator, name, configs, lanes)
             }
-            Command::Charged { account, command } => self.apply_charged(account, command),
-            Command::TopicDelete { name } => self.delete(name),
+            Command::Charged { account, command } => self.apply_charged(account, command, purges),
+            &Command::TopicDelete { topic, deleted_at, grace_ms } => {
+                self.delete(topic, deleted_at, grace_ms)
+            }
+            Command::TopicDeleteAndPurge { name } => self.delete_and_purge(name),
+            Command::TopicUndelete { topic, name } => self.undelete(*topic, name),
+            Command::TopicsPurge { topics, reason, version_max } => {
+                self.purge(topics, *reason, *version_max, purges)
+            }
             Command::TopicAlter { topic, changes, edits, lanes_from, lanes } => {
                 self.alter(*topic, *changes, edits, *lanes_from, lanes)
             }
@@ -505,6 +523,8 @@ impl State {
             has_ordered_queue: false,
             queues_digest: 0,
             queue_marks: Vec::new(),
+            generation: id.0,
+            renames: 0,
         };
         self.topics.insert_mut(id, Arc::new(topic));
         self.config_bytes += configs.stored_bytes();
@@ -636,42 +656,6 @@ impl State {
         }
         let links = lanes.iter().map(|&lane| LaneAssignment { lane }).collect();
         (range, links)
-    }
-
-    fn delete(&mut self, name: &str) -> Outcome {
-        let Some(id) = self.topic_by_name.get(name).copied() else { return Outcome::UnknownTopic };
-        let topic =
-            Arc::clone(self.topics.get(&id).expect("names and topics are changed together"));
-        // Protection is checked only when the command is applied, because it may have been enabled since the command
-        // was proposed.
-        if topic.is_protected() {
-            return Outcome::Protected;
-        }
-
-        self.topic_by_name.remove_mut(name);
-        self.topics.remove_mut(&id);
-        self.access.forget_topic(id);
-        self.recount(Item::Topic(id));
-        self.config_bytes -= topic.config_bytes();
-        for link in &topic.assignments {
-            self.partition_counts[link.lane.0 as usize - 1] -= 1;
-        }
-        for &range in &topic.ranges {
-            self.topic_by_range.remove_mut(&range.first);
-            insert_merged(&mut self.deleted, range);
-        }
-        Outcome::Done(id)
-    }
-
-    /// True if the partition belonged to a deleted topic, or was the state partition for one of that topic's
-    /// partitions.
-    pub fn is_deleted(&self, partition: PartitionId) -> bool {
-        let partition = partition.without_queue_state();
-        let after = self.deleted.partition_point(|range| range.first <= partition);
-        let Some(range) = after.checked_sub(1).and_then(|at| self.deleted.get(at)) else {
-            return false;
-        };
-        partition.0 - range.first.0 < range.count
     }
 }
 

@@ -2,7 +2,7 @@
 
 use corelog_base::limits::{BODY_BYTES_HARD, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
 use corelog_protocol::compression::UNPACKED_BYTES_MAX;
-use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
+use corelog_protocol::ids::{LaneId, NameTag, PartitionId, TopicId};
 pub use corelog_protocol::message::TopicChanges;
 use corelog_protocol::message::{Cleanup, CleanupPolicy};
 
@@ -163,6 +163,12 @@ pub struct Topic {
     /// A keyed hash of each name covered by `queues_digest`. Empty if there is no cluster key, if the cluster version
     /// is below 3, or if the topic's holder has used up its share of config bytes.
     pub queue_marks: Vec<u64>,
+    /// Orders the topics that have had the same name, so that a client can recognize an outdated description. It equals
+    /// the id at first, and an undelete replaces it with the next unused topic id.
+    pub generation: u32,
+    /// How often the topic has been undeleted under another name, modulo 256. A client that still knows the topic by an
+    /// earlier name must not reach it by its ids.
+    pub renames: u8,
 }
 
 /// Why a change is rejected unless forced. In each case, records with the same key would end up in two partitions.
@@ -196,6 +202,11 @@ impl Topic {
             0 => 0,
             count => size_of::<u32>() + count * size_of::<u64>(),
         }
+    }
+
+    /// The value that a native producer sends to show under which name it knows the topic.
+    pub fn name_tag(&self) -> NameTag {
+        NameTag::after_renames(self.renames)
     }
 
     pub fn timestamp_type(&self) -> TimestampType {

@@ -18,7 +18,7 @@ use super::topic::{LaneAssignment, Topic};
 pub struct View {
     me: BrokerId,
     state: State,
-    /// Version of the previous view. `changed_topics` lists the topics created, deleted or changed since then.
+    /// Version of the previous view. `changed_topics` lists the topics created, changed, deleted or purged since then.
     previous_version: u64,
     changed_topics: Vec<TopicId>,
     /// True if part of the metadata could not be read, in which case topics may be missing from this view.
@@ -124,9 +124,11 @@ impl View {
         if is_next && earlier.version() > 0 {
             return self.changed_topics.clone();
         }
-        let (is, was) = (self.state.topics(), earlier.state.topics());
-        let gone = was.keys().filter(|id| !is.contains_key(*id));
-        gone.chain(is.keys()).copied().collect()
+        let gone = earlier
+            .state
+            .stored_topics()
+            .filter(|topic| self.state.stored_topic(topic.id).is_none());
+        gone.chain(self.state.stored_topics()).map(|topic| topic.id).collect()
     }
 
     pub fn is_incomplete(&self) -> bool {
@@ -251,10 +253,10 @@ mod tests {
         let first = View::new(ME, state_with(&["a", "b"]), 0, vec![]);
         let mut state = first.state().clone();
         let b = state.topic("b").unwrap().id;
-        state.apply(&Command::TopicDelete { name: "b".into() });
+        state.apply(&Command::TopicDeleteAndPurge { name: "b".into() });
         let next = View::new(ME, state.clone(), first.version(), vec![b]);
         assert_eq!(next.topics_changed_since(&first), [b]);
-        state.apply(&Command::TopicDelete { name: "a".into() });
+        state.apply(&Command::TopicDeleteAndPurge { name: "a".into() });
         let a = first.topic("a").unwrap().id;
         let last = View::new(ME, state, next.version(), vec![a]);
         assert_eq!(last.topics_changed_since(&next), [a]);
@@ -338,7 +340,7 @@ mod tests {
         let stranger = View::new(BrokerId(4), state.clone(), 0, vec![]);
         assert!(ids(&stranger, 0).is_empty());
 
-        state.apply(&Command::TopicDelete { name: "a".into() });
+        state.apply(&Command::TopicDeleteAndPurge { name: "a".into() });
         let next = View::new(BrokerId(2), state.clone(), 0, vec![]);
         assert_eq!(next.lanes_changed_since(&first), []);
         state.apply(&Command::LaneFence { lane: LaneId(4), epoch: Epoch(2) });

@@ -93,6 +93,12 @@ pub struct Driver {
     locks: Vec<File>,
 }
 
+/// The result of [`Driver::first_start`].
+pub(crate) struct FirstStart {
+    pub is_empty: bool,
+    pub are_all_empty: bool,
+}
+
 impl Driver {
     /// Starts the shards and the `monitor`. Returns when all shards have recovered and are accepting connections.
     ///
@@ -420,6 +426,21 @@ impl Driver {
         Counters { shards }
     }
 
+    /// Whether this broker and the others still lack metadata. A shard that does not respond counts as empty.
+    pub(crate) fn first_start(&self) -> FirstStart {
+        let (sender, receiver) = mpsc::channel::<ShardCounters>();
+        self.shards[0].handle.send(Command::Counters(sender));
+        let counters = receiver.recv_timeout(COUNTERS_TIME_MAX).ok();
+        FirstStart {
+            is_empty: counters.as_ref().is_none_or(|counters| counters.get("is_empty") > 0),
+            are_all_empty: counters.is_some_and(|counters| counters.get("are_all_empty") > 0),
+        }
+    }
+
+    pub(crate) fn permit_founding(&self) {
+        self.shards[0].handle.send(Command::PermitFounding);
+    }
+
     fn next_report(&self, deadline: Instant) -> Result<(usize, ShardReport), RecvTimeoutError> {
         let left = deadline.saturating_duration_since(Instant::now());
         self.reports.lock().unwrap_or_else(PoisonError::into_inner).recv_timeout(left)
@@ -594,6 +615,8 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         balance: config.cluster.balance_leaders.then(BalanceConfig::default),
         replace_after: config.cluster.replace_after(),
         groups: config.groups,
+        bucket: config.bucket.clone(),
+        may_found: !config.checks_bucket_before_founding(),
         security: keyring.as_ref().map(|keyring| security::shard_settings(config, keyring)),
         records_requests: config.runtime.record_requests,
         ..ShardConfig::new(

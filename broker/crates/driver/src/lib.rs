@@ -40,13 +40,14 @@ pub use process::security::open_keyring;
 pub use process::signal::{StopRequest, StopSignal};
 pub use process::start::{LOCAL_CLUSTER_FILE, Prepared, check_sizing, prepare};
 pub use process::start_error::StartError;
-pub use process::{audit, fatal, log_queue, monitor};
+pub use process::{audit, empty_start, fatal, log_queue, monitor};
 
 /// Creates a new broker's data directories from a bucket.
 pub mod restore {
     pub use corelog_remote_log::point::{ListedPoint, PointId};
     pub use corelog_restore::{
-        DEFECTS_MAX, Mended, Mode, OffsetJumps, PointChoice, Progress, Restored, describe_defects,
+        DEFECTS_MAX, FoundTopic, Loss, Mended, Mode, OffsetJumps, PointChoice, Progress, Restored,
+        describe_defects,
     };
 
     pub use crate::disk::restore::{REPORT_FILE, Restore, list_points};

@@ -165,7 +165,13 @@ fn check_data(cx: &mut Evaluation<'_>, id: BrokerId, report: &BrokerReport) {
             format!("{} cannot repair corrupt entries of {}", cx.broker(id), cx.lanes(&lost));
         let advice = "check the disk; the broker's log names the segment, which is deleted once all its \
             records have expired or been trimmed";
-        cx.add(Condition::DataLost, id, summary, advice);
+        // If the bucket lacks such a record too, that loss is reported with its offsets.
+        if cx.facts.view.state().bucket().is_some_and(|record| record.points.newest.is_some()) {
+            let summary = format!("{summary} on its disk, and reads them from the bucket");
+            cx.add(Condition::DataRepairing, format!("{id}/bucket"), summary, advice);
+        } else {
+            cx.add(Condition::DataLost, id, summary, advice);
+        }
     }
 }
 
@@ -176,13 +182,13 @@ fn add_lost_file(cx: &mut Evaluation<'_>, id: BrokerId, lane: LaneId, problem: &
             Condition::DataRepairing,
             "is waiting for the other replicas to restore",
             "keep the other replicas running, and find out what changed the file; if most replicas have lost files, \
-             restart them once with `--accept-lost-files`",
+             restart them once with `--accept-loss`",
         ),
         Some(_) => (
             Condition::DataLost,
             "does not serve",
             "put the file back and restart the broker, or start it once with \
-             `--accept-lost-files` to give the records up",
+             `--accept-loss` to give the records up",
         ),
         None => (
             Condition::DataLost,
@@ -219,8 +225,14 @@ fn add_lost_records(cx: &mut Evaluation<'_>, partition: PartitionId, first: Offs
     } else {
         "this clears when retention or `corelog topic trim` removes these offsets"
     };
+    let backup = match has_bucket && topic.settings.cleanup.policy != CleanupPolicy::Delete {
+        true => {
+            "a restore point may have them, so first try `corelogd restore --topic`; otherwise "
+        }
+        false => "",
+    };
     let advice = format!(
-        "check the {places}, and move consumers on to offset {}; {ending}, but a trim also deletes \
+        "{backup}check the {places}, and move consumers on to offset {}; {ending}, but a trim also deletes \
          the intact records before them",
         last.0.saturating_add(1)
     );
@@ -310,6 +322,31 @@ fn check_activity(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
             let advice = "raise the open file limit (`LimitNOFILE`, `ulimit -n`) and restart \
                 the broker, before it fails to create a segment";
             cx.add(Condition::OpenFilesScarce, id, summary, advice);
+        }
+        Fault::PurgedEarly { count, topic, cause } => {
+            let others = match count {
+                0 | 1 => String::new(),
+                _ => format!(" ({} more before it)", count - 1),
+            };
+            let summary = format!(
+                "the deleted topic {topic:?} was purged before its grace period ended{others}, because {}",
+                cause.escape_debug()
+            );
+            let advice = "undelete what you still need from `corelog topic list --deleted`; to keep the full \
+                grace period, add disk space, or delete temporary topics with `--purge`";
+            cx.add(Condition::FreedEarly, id, summary, advice);
+        }
+        Fault::FreedEarly { partition, first, last } => {
+            let Some(topic) = cx.facts.view.state().stored_topic_of(*partition) else { return };
+            let summary = format!(
+                "offsets {first} to {last} of topic {}, partition {}, were trimmed or have expired, and were freed \
+                 before the next restore point because a disk is low on space",
+                topic.name,
+                topic.index_of(*partition).unwrap_or(0),
+            );
+            let advice = "no action is needed if the records were meant to go; otherwise only earlier restore points \
+                have some of them: see operating/mistakes.md";
+            cx.add(Condition::FreedEarly, format!("partition {partition}"), summary, advice);
         }
         _ => check_producers(cx, id, fault),
     }

@@ -25,7 +25,7 @@ const POINT_AGE_MS_MIN: u64 = 60_000;
 const FINDING_BYTES_MAX: usize = 280;
 
 const CHECK_BUCKET: &str = "check the bucket, and the network and credentials of that broker";
-const AWAIT_REPAIR: &str = "wait, and do not restore: the cluster rebuilds the objects from the disks \
+const AWAIT_REPAIR: &str = "wait, and do not run `corelogd restore`: the cluster rebuilds the objects from the disks \
     and from other objects; meanwhile find out who deletes or changes them";
 const PUT_BACK_OR_ACCEPT: &str = "find out who deletes or changes its objects; put them back from their \
     older versions and run `corelog bucket verify`, or give these records up with `corelog bucket \
@@ -36,12 +36,13 @@ const UPGRADE_TO_REPAIR: &str = "put the objects back from their older versions,
 /// Returns the cluster's tiered storage activity, if the cluster has a bucket. Runs after the disk checks.
 pub fn apply(cx: &mut Evaluation<'_>) -> Option<BucketActivity> {
     let facts = cx.facts;
+    check_configured_bucket(cx);
     let record = facts.view.state().bucket().filter(|record| record.generation > 0)?;
     let mut activity = sum(cx);
 
     check_reads(cx, &mut activity);
     check_condition(cx, record);
-    check_record(cx, record);
+    check_record(cx, record, &activity);
     if record.is_owner() {
         check_uploads(cx, &mut activity);
         check_keeper(cx, &mut activity);
@@ -84,6 +85,24 @@ fn sum(cx: &Evaluation<'_>) -> BucketActivity {
     }
 }
 
+/// Reports a bucket in the settings that the cluster could not attach, or that is not the one that the cluster uses.
+fn check_configured_bucket(cx: &mut Evaluation<'_>) {
+    let (url, record) = (&cx.facts.bucket_url, cx.facts.view.state().bucket());
+    let Some(record) = record.filter(|_| !url.is_empty()) else { return };
+    let (summary, advice) = match &record.role {
+        BucketRole::ReadOnly { reason } if record.generation == 0 => (
+            format!("the bucket {url} from `bucket.url` is not attached, so there is no backup: {reason}"),
+            format!("fix the cause, and then wait a minute or run `corelog bucket attach {url}`"),
+        ),
+        BucketRole::Owner if *record.url != **url => (
+            format!("`bucket.url` is {url}, but the cluster uses {}", record.url),
+            "correct the setting, or else brokers that lose all their disks will not find their backup".into(),
+        ),
+        _ => return,
+    };
+    cx.add(Condition::BucketFailing, "settings", summary, &advice);
+}
+
 fn check_condition(cx: &mut Evaluation<'_>, record: &BucketRecord) {
     let url = &record.url;
     let condition = &record.inspections.condition;
@@ -112,12 +131,12 @@ fn check_condition(cx: &mut Evaluation<'_>, record: &BucketRecord) {
     cx.add(Condition::BucketDamaged, "", summary, &advice);
 }
 
-fn check_record(cx: &mut Evaluation<'_>, record: &BucketRecord) {
+fn check_record(cx: &mut Evaluation<'_>, record: &BucketRecord, activity: &BucketActivity) {
     let url = &record.url;
-    // A read-only bucket is not a problem if the operator has detached it on purpose.
-    if let BucketRole::ReadOnly { reason } = &record.role
-        && !record.is_detached()
-    {
+    if record.is_detached() {
+        return check_detached(cx, record, activity);
+    }
+    if let BucketRole::ReadOnly { reason } = &record.role {
         if record.is_superseded() {
             let summary = format!(
                 "this cluster has lost its bucket {url}, which gets none of its new records: {reason}"
@@ -132,8 +151,25 @@ fn check_record(cx: &mut Evaluation<'_>, record: &BucketRecord) {
             format!("the cluster only reads {url}, and takes no restore points: {reason}");
         let advice = format!(
             "a drill needs no action; to keep using this cluster, `corelog bucket attach {url}` claims \
-             the bucket, or says why it cannot; otherwise stop this cluster, or accept its state \
+             the bucket, or says why it cannot; otherwise stop this cluster, or give the bucket up \
              with `corelog bucket detach`"
+        );
+        cx.add(Condition::BucketReadOnly, "", summary, &advice);
+    }
+}
+
+/// An operator may forget to attach the bucket again. The cluster counts as having none only once it no longer needs the
+/// bucket, and its last restore point would have expired.
+fn check_detached(cx: &mut Evaluation<'_>, record: &BucketRecord, activity: &BucketActivity) {
+    let last_used = record.points.newest.map_or(record.inspections.ended_at, |point| point.time);
+    let is_recent = cx.facts.now.wall.0.abs_diff(last_used.0) < record.settings.points_kept_ms;
+    if is_recent || activity.evicted_partitions > 0 || !cx.facts.bucket_url.is_empty() {
+        let url = &record.url;
+        let summary =
+            format!("the bucket {url} is detached, so the cluster takes no restore points");
+        let advice = format!(
+            "run `corelog bucket attach {url}`; if the cluster should have no bucket, this clears once `bucket.url` is \
+             empty, its records in the bucket have expired, and its last restore point is older than `--keep-points`"
         );
         cx.add(Condition::BucketReadOnly, "", summary, &advice);
     }

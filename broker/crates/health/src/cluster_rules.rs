@@ -97,10 +97,15 @@ fn check_membership(cx: &mut Evaluation<'_>) {
             Membership::Starting
                 if id == facts.me || cx.holds.has_lasted(Symptom::Starting(id), MISSING) =>
             {
-                (
-                    "is starting, and has not caught up with the metadata".into(),
-                    "if this persists, read its log: the cluster may have refused it",
-                )
+                let may_await_restore =
+                    !facts.bucket_url.is_empty() && facts.view.state().bucket().is_none();
+                let advice = if may_await_restore {
+                    "if this persists, read its log: if all brokers are empty and the bucket has restore points, they \
+                     wait for a restore; see operating/disasters.md"
+                } else {
+                    "if this persists, read its log: the cluster may have refused it"
+                };
+                ("is starting, and has not caught up with the metadata".into(), advice)
             }
             Membership::Starting => continue,
             Membership::OutOfDate if is_any_current(cx) => (

@@ -48,6 +48,7 @@ conditions! {
     BucketFailing: "bucket_failing", Degraded;
     RestorePointOld: "restore_point_old", Degraded;
     DiskNearlyFull: "disk_nearly_full", Degraded;
+    FreedEarly: "freed_early", Degraded;
     DiskThrottled: "disk_throttled", Degraded;
     DiskQuotaFull: "disk_quota_full", Degraded;
     DiskQuotaNearlyFull: "disk_quota_nearly_full", Degraded;

@@ -64,6 +64,8 @@ pub struct Totals {
 /// This broker's knowledge of the cluster.
 #[derive(Debug)]
 pub struct ClusterFacts {
+    /// The bucket that this broker's settings name. Empty for none.
+    pub bucket_url: String,
     pub now: Now,
     pub me: BrokerId,
     /// This broker's record, built from its configuration. The record, or its options, may be missing from the

@@ -272,6 +272,19 @@ pub enum Fault {
         round_trip_ms: u64,
         detect_ms: u64,
     },
+    /// The controller has recently purged `count` deleted topics before their grace period ended. `topic` is the last
+    /// one, and `cause` is a clause that says why.
+    PurgedEarly {
+        count: u64,
+        topic: Box<str>,
+        cause: Box<str>,
+    },
+    /// Disk space was needed, so the sender freed these trimmed or expired offsets before a restore point had them.
+    FreedEarly {
+        partition: PartitionId,
+        first: Offset,
+        last: Offset,
+    },
 }
 
 /// The likely reason why a broker is slow.
@@ -442,5 +455,7 @@ variants!(Fault {
     60 => BrokerSlow { cause, delay_us, majority_delay_us },
     61 => BrokerFlapping { broker, failures, wait_seconds },
     62 => DetectTooShort { broker, round_trip_ms, detect_ms },
+    70 => PurgedEarly { count, topic, cause },
+    71 => FreedEarly { partition, first, last },
     80 => PoolForwarded { pool },
 });

@@ -25,17 +25,26 @@ pub fn cluster_name(cluster: ClusterId) -> String {
 }
 
 /// Returns 12 bytes of the cluster id followed by the topic id. A later topic with the same name gets a different UUID.
-pub fn topic_uuid(cluster: ClusterId, topic: TopicId) -> Uuid {
-    let bits = (cluster.0 & !u128::from(u32::MAX)) | u128::from(topic.0);
+/// So does a topic that is undeleted under another name, because clients take a UUID to stand for one name.
+pub fn topic_uuid(cluster: ClusterId, topic: &Topic) -> Uuid {
+    uuid_of(cluster, topic.id, topic.renames)
+}
+
+/// The UUID of a topic that has been undeleted under another name `renames` times.
+pub fn uuid_of(cluster: ClusterId, topic: TopicId, renames: u8) -> Uuid {
+    let prefix = (cluster.0 & !u128::from(u32::MAX)) ^ u128::from(renames) << u32::BITS;
+    let bits = prefix | u128::from(topic.0);
     // Kafka reserves the ids 0 and 1, and avoids a dash as the first character. Setting the top two bits to 01 rules
     // out all three cases.
     Uuid((bits & (u128::MAX >> 2) | 1 << 126).to_be_bytes())
 }
 
-/// The inverse of [`topic_uuid`]. Returns `None` if the id belongs to another cluster's topic.
+/// The inverse of [`topic_uuid`]. Returns `None` if the id belongs to another cluster's topic. The topic may have had
+/// another name when it had this UUID.
 pub fn topic_id(cluster: ClusterId, uuid: Uuid) -> Option<TopicId> {
-    let id = TopicId(u128::from_be_bytes(uuid.0) as u32);
-    (topic_uuid(cluster, id) == uuid).then_some(id)
+    let bits = u128::from_be_bytes(uuid.0);
+    let (id, renames) = (TopicId(bits as u32), ((bits ^ cluster.0) >> u32::BITS) as u8);
+    (uuid_of(cluster, id, renames) == uuid).then_some(id)
 }
 
 /// Finds a topic that is visible to Kafka clients. If the client may not access the name, the error is the same whether
@@ -60,7 +69,7 @@ pub fn topic_by_uuid(
     is_allowed: impl FnOnce(&str) -> bool,
 ) -> Result<&Arc<Topic>, KafkaError> {
     let topic = topic_id(cluster, uuid).and_then(|id| view.state().topic_with_id(id));
-    match topic.filter(|topic| !is_state_topic(&topic.name)) {
+    match topic.filter(|topic| topic_uuid(cluster, topic) == uuid && !is_state_topic(&topic.name)) {
         Some(topic) if is_allowed(&topic.name) => Ok(topic),
         Some(_) => Err(KafkaError::TOPIC_AUTHORIZATION_FAILED),
         None => Err(KafkaError::UNKNOWN_TOPIC_ID),

@@ -92,16 +92,19 @@ use state::starts::PendingStarts;
 use state::tail::Tail;
 pub use state::transactions::{AtomicRetry, Transactions};
 pub use step::{
-    AppendError, Appended, Body, BucketAccess, ColdSource, Compaction, CopyError, Disk, DiskJob,
-    FlushMethod, Io, LaneRead, LoadId, Located, LogConfig, LogCounters, LogEvent, LogFailure,
-    LogSettings, LogSpace, Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, OpIds,
+    AppendError, Appended, Body, BucketAccess, BucketConfig, ColdSource, Compaction, CopyError,
+    Disk, DiskJob, FlushMethod, Io, LaneRead, LoadId, Located, LogConfig, LogCounters, LogEvent,
+    LogFailure, LogSettings, LogSpace, Lookup, LossKind, LostFile, NO_PARTITION, NewEntry, OpIds,
     PartitionBounds, PartitionBytes, ProducerInfo, Read, ReadId, RecoveryReport, RepairRequest,
     Replayed, Requester, Retention, Thinning, Tiering, WriteTimes,
 };
 use step::{Common, Lifecycle, Ticks};
 use store::manifest::ManifestFile;
 use store::segments::Segments;
-pub use tier::{CutProgress, LaneRestore, RestoreTarget, RestoredFile, TierStatus, UploadFailure};
+pub use tier::{
+    CutProgress, FreedEarly, LaneRestore, RecordCounts, RestoreTarget, RestoredFile, TierStatus,
+    UploadFailure, load_record_counts,
+};
 use tier::{Uploader, UsageCount};
 pub use wiring::Logs;
 use write::last_segment::LastSegment;

@@ -10,6 +10,8 @@ use std::iter::successors;
 use corelog_base::io::bucket::{BucketError, BucketErrorKind};
 use object_store::RetryError;
 
+use crate::store::unavailable;
+
 const CAUSE_CHARS_MAX: usize = 300;
 const CODE_BYTES_MAX: usize = 64;
 const RANGE_NOT_SATISFIABLE: u16 = 416;
@@ -45,7 +47,7 @@ pub fn translate(name: &str, error: &object_store::Error) -> BucketError {
         cause =
             format!("the environment has no credentials, and the instance provides none: {cause}");
     }
-    BucketError::new(BucketErrorKind::Unavailable, name, cause)
+    unavailable(name, cause)
 }
 
 pub fn too_short(name: &str) -> BucketError {

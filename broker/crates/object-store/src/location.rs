@@ -72,6 +72,14 @@ impl Location {
         Ok(Self { service: service.ok_or(LocationError::Malformed)?, prefix })
     }
 
+    /// The directory of a `file://` bucket.
+    pub fn directory(&self) -> Option<&Path> {
+        match &self.service {
+            Service::Directory(path) => Some(path),
+            _ => None,
+        }
+    }
+
     /// Checks that a directory bucket does not overlap any data directory. This follows symbolic links, so it may
     /// block.
     ///

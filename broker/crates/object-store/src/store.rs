@@ -150,7 +150,11 @@ impl Store {
                 written_at,
             })
         });
-        Ok(objects.collect())
+        let folders = listed.common_prefixes.iter().filter_map(|prefix| {
+            let name = format!("{}/", prefix.filename()?).into();
+            Some(ListedObject { name, bytes: 0, written_at: 0 })
+        });
+        Ok(objects.chain(folders).collect())
     }
 
     async fn delete(&self, names: &[Box<str>]) -> Result<(), BucketError> {
@@ -250,5 +254,10 @@ fn about_bucket(name: &str, error: &object_store::Error) -> BucketError {
 }
 
 pub fn unavailable(name: &str, cause: impl std::fmt::Display) -> BucketError {
+    let mut cause = cause.to_string();
+    // systemd shows the broker a read-only file system, except for the paths that its unit lists.
+    if cause.contains("Read-only file system") {
+        cause += "; under systemd, add the directory to `ReadWritePaths=` with `systemctl edit corelogd`";
+    }
     BucketError::new(BucketErrorKind::Unavailable, name, cause)
 }

@@ -24,6 +24,8 @@ pub struct Index {
     bucket: Bucket,
     folder: LaneFolder,
     root: ObjectRef,
+    /// Selects the root's catalogs that are searched.
+    catalogs_of: fn(&Root) -> &[CatalogRef],
     cache: Rc<RefCell<Cache>>,
 }
 
@@ -77,12 +79,23 @@ impl Found {
 impl Index {
     pub fn new(bucket: Bucket, folder: LaneFolder, root: ObjectRef, cache_bytes: usize) -> Self {
         let cache = Cache { bytes_max: cache_bytes, ..Cache::default() };
-        Self { bucket, folder, root, cache: Rc::new(RefCell::new(cache)) }
+        Self {
+            bucket,
+            folder,
+            root,
+            catalogs_of: |root| &root.remote_log,
+            cache: Rc::new(RefCell::new(cache)),
+        }
     }
 
     /// Returns an index for another root. The new index shares this index's cache.
     pub fn with_root(&self, bucket: Bucket, folder: LaneFolder, root: ObjectRef) -> Self {
-        Self { bucket, folder, root, cache: Rc::clone(&self.cache) }
+        Self { bucket, folder, root, ..self.clone() }
+    }
+
+    /// Returns an index in which [`Self::find`] searches the backup instead of the remote log.
+    pub fn of_backup(&self) -> Self {
+        Self { catalogs_of: |root| &root.backup, ..self.clone() }
     }
 
     pub fn bucket(&self) -> &Bucket {
@@ -119,7 +132,7 @@ impl Index {
 
         // The extent is normally in catalog `first`. But the time that matched there may belong to a record below
         // `from`, in which case the search continues in the later catalogs.
-        for catalog in &root.remote_log[first..] {
+        for catalog in &(self.catalogs_of)(&root)[first..] {
             let table = self.table(catalog).await?;
             let may_have_it = |part: &&Part| part.bytes > 0 && is_late(part.latest);
             let Some(part) = table.part(partition).filter(may_have_it) else { continue };
@@ -158,10 +171,11 @@ impl Index {
         partition: PartitionId,
         has_reached: impl Fn(&Part) -> bool,
     ) -> Result<usize, BucketError> {
-        let mut candidates = 0..root.remote_log.len();
+        let catalogs = (self.catalogs_of)(root);
+        let mut candidates = 0..catalogs.len();
         while !candidates.is_empty() {
             let middle = candidates.start.midpoint(candidates.end);
-            let table = self.table(&root.remote_log[middle]).await?;
+            let table = self.table(&catalogs[middle]).await?;
 
             if table.part(partition).is_some_and(&has_reached) {
                 candidates.end = middle;

@@ -54,6 +54,11 @@ impl Lineage {
     }
 }
 
+/// The generation that has written an object. It is 1 for all objects from before cluster version 4.
+pub(crate) fn generation_of(object: ObjectId) -> u64 {
+    object.number.div_ceil(NUMBERS_PER_GENERATION)
+}
+
 /// Returns the latest generation that has written to these folders, even if that generation's claim and restore points
 /// are lost.
 ///
@@ -66,7 +71,7 @@ pub async fn last_writer(
     let mut generation = 0;
     for folder in folders {
         if let Some((newest, _)) = Listing::load(bucket, folder).await?.objects().next_back() {
-            generation = generation.max(newest.number.div_ceil(NUMBERS_PER_GENERATION));
+            generation = generation.max(generation_of(newest));
         }
     }
     Ok(generation)

@@ -13,8 +13,8 @@ use corelog_protocol::ids::PartitionId;
 
 use crate::damage::read_remains;
 use crate::{
-    Bucket, Catalog, CatalogRef, Extent, LaneFolder, LogStarts, PackBuilder, PackRef, Table,
-    Upload, entries, try_join_all,
+    Bucket, Catalog, CatalogRef, Extent, LaneFolder, LogStarts, PackBuilder, PackRef, StoredPack,
+    Table, Upload, entries, try_join_all,
 };
 
 /// Maximum number of tables that one call examines in addition to the oldest ones. An erasure examines all tables.
@@ -122,17 +122,24 @@ async fn rewrite(
         pack.read_all(&bucket, folder, &extents, copy).await?;
 
         if 2 * builder.bytes() >= pack_bytes {
-            new.add(upload.put_pack(std::mem::take(&mut builder)).await?);
+            new.add(put_verified(upload, std::mem::take(&mut builder)).await?);
         }
     }
     if !builder.is_empty() {
-        new.add(upload.put_pack(builder).await?);
+        new.add(put_verified(upload, builder).await?);
     }
 
     for partition in live {
         new.add_aborted(partition, old.aborted(partition));
     }
     upload.put_catalog(&new).await
+}
+
+/// Stores a pack and reads it back. Its records are no longer on the disks, and their old packs are about to be dropped.
+async fn put_verified(upload: &mut Upload, pack: PackBuilder) -> Result<StoredPack, BucketError> {
+    let stored = upload.put_pack(pack).await?;
+    stored.pack.read_all(&upload.bucket, upload.folder, &stored.extents, drop).await?;
+    Ok(stored)
 }
 
 impl PackRef {

@@ -44,5 +44,5 @@ pub use message::{Append, LaneMessage};
 pub use position::FenceAnswer;
 pub use progress::{FollowerProgress, LaneProgress};
 pub use report::LaneReport;
-pub use usage::{DiskUsage, ErasureProgress, ReplicaUsage};
+pub use usage::{DeletedUsage, DiskUsage, ErasureProgress, ReplicaUsage};
 pub use vote::{VOTE_BYTES, Vote, VoteRecord};

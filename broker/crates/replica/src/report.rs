@@ -6,7 +6,7 @@ use corelog_protocol::ids::{BrokerId, Epoch, LaneId};
 use super::load::LaneLoad;
 use super::position::FenceAnswer;
 use super::progress::LaneProgress;
-use super::usage::{DiskUsage, ReplicaUsage};
+use super::usage::{DeletedUsage, DiskUsage, ReplicaUsage};
 
 const FORMAT: u8 = 1;
 
@@ -34,6 +34,8 @@ pub enum LaneReport {
     TransferReady { lane: LaneId, epoch: Epoch, number: u64 },
     /// A replica's file usage, sent every few seconds.
     Files(ReplicaUsage),
+    /// What a replica stores of deleted topics, sent with `Files` while any topic is in its grace period.
+    Deleted(DeletedUsage),
     /// The broker's data directories, sent every few seconds.
     Disks(Vec<DiskUsage>),
     /// The disk move with this number has either failed or finished copying. If it has finished, the replica is waiting
@@ -48,6 +50,7 @@ impl LaneReport {
             Self::Progress(progress) => progress.lane,
             Self::Load(load) => load.lane,
             Self::Files(usage) => usage.lane,
+            Self::Deleted(usage) => usage.lane,
             Self::Disks(_) => LaneId::METADATA,
             Self::SteppedDown { lane, .. }
             | Self::DiskMoveEnded { lane, .. }
@@ -83,6 +86,7 @@ variants!(LaneReport {
     8 => Files(usage),
     9 => Disks(disks),
     10 => DiskMoveEnded { lane, number, life, is_complete },
+    11 => Deleted(usage),
 });
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use corelog_base::codec::{fields, read_optional, write_optional};
 use corelog_base::io::disk::DirectoryId;
-use corelog_protocol::ids::{LaneId, Lsn};
+use corelog_protocol::ids::{LaneId, Lsn, TopicId};
 
 /// A data directory of the reporting broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,6 +28,25 @@ pub struct ReplicaUsage {
     pub accepts_loss: bool,
 }
 
+/// What a replica stores of the topics that are in their grace period.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DeletedUsage {
+    pub lane: LaneId,
+    /// The metadata version that the report is based on. It says nothing about later deletions.
+    pub version: u64,
+    /// Bytes that the cleaner is going to free even without a purge.
+    pub cleanable_bytes: u64,
+    /// The topics that have records or queues in the lane, ordered by id, each with the live bytes on the disk that only
+    /// a purge would free.
+    pub topics: Vec<(TopicId, u64)>,
+}
+
+impl DeletedUsage {
+    pub fn has_records(&self, topic: TopicId) -> bool {
+        self.topics.binary_search_by_key(&topic, |(id, _)| *id).is_ok()
+    }
+}
+
 /// A replica's progress in erasing deleted topics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ErasureProgress {
@@ -47,4 +66,5 @@ fields!(DiskUsage { directory, free_bytes(read_optional, write_optional) });
 fields!(ReplicaUsage {
     lane, directory, bytes, moved_bytes, erasure(read_optional, write_optional), is_damaged, accepts_loss
 });
+fields!(DeletedUsage { lane, version, cleanable_bytes, topics });
 fields!(ErasureProgress { number, bytes_left, start_lsn, end });

@@ -6,9 +6,11 @@ use corelog_base::io::time::Wall;
 use corelog_controller::State;
 use corelog_controller::bucket::BucketRecord;
 use corelog_log::{LaneRestore, RestoreTarget};
+use corelog_protocol::ids::TopicId;
 use corelog_remote_log::Bucket;
 use corelog_remote_log::point::{self, ListedPoint, PointId, RestorePoint};
 
+use crate::topic_search::{FoundTopic, find_topic};
 use crate::{Request, RestoreError};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,14 +32,25 @@ pub struct Chosen {
     pub newest: PointId,
     /// The later restore points that match the request but are unusable, newest first.
     pub passed_over: Vec<(PointId, BucketError)>,
+    /// The result of the search for the request's topic, if the request has left the choice of the restore point to it.
+    pub found: Option<FoundTopic>,
 }
 
 /// Chooses the restore point for a request. An unusable restore point is skipped only if the request accepts data loss.
 pub async fn choose(bucket: &Bucket, request: &Request) -> Result<Chosen, RestoreError> {
     let listed = point::list(bucket).await?;
     let newest = listed.last().ok_or(RestoreError::NoPoints)?.id;
+    let mut found = None;
+    if let (PointChoice::Newest, Some(name)) = (request.point, &request.topic) {
+        found = Some(find_topic(bucket, &listed, name, request.topic_id).await?);
+    }
+    let topic_id = found.map(|found| found.id).or(request.topic_id);
+
     let candidates = match request.point {
-        PointChoice::Newest => &listed[..],
+        PointChoice::Newest => {
+            let last = found.map_or(newest, |found| found.point);
+            &listed[..listed.partition_point(|point| point.id <= last)]
+        }
         PointChoice::NotAfter(time) => &listed[..count_not_after(bucket, &listed, time).await?],
         PointChoice::Exactly(id) => {
             let found = listed.iter().find(|point| point.id == id);
@@ -50,8 +63,8 @@ pub async fn choose(bucket: &Bucket, request: &Request) -> Result<Chosen, Restor
 
     let mut passed_over = Vec::new();
     for &ListedPoint { id, .. } in candidates.iter().rev() {
-        match read(bucket, request, id).await {
-            Ok(Some(chosen)) => return Ok(Chosen { newest, passed_over, ..chosen }),
+        match read(bucket, request, id, topic_id).await {
+            Ok(Some(chosen)) => return Ok(Chosen { newest, passed_over, found, ..chosen }),
             Ok(None) => {}
             Err(error) if error.kind == BucketErrorKind::Unavailable => return Err(error.into()),
             Err(cause) if request.accepts_loss => passed_over.push((id, cause)),
@@ -94,16 +107,18 @@ async fn last_time(bucket: &Bucket, listed: &[ListedPoint]) -> Result<Option<Wal
     Ok(None)
 }
 
-/// Reads a restore point. Returns `None` if the restore point lacks the request's topic.
+/// Reads a restore point, and brings back what the request's topic has lost. Returns `None` if the restore point lacks
+/// that topic.
 async fn read(
     bucket: &Bucket,
     request: &Request,
     id: PointId,
+    topic_id: Option<TopicId>,
 ) -> Result<Option<Chosen>, BucketError> {
     let damaged = || BucketError::damaged(&id.name());
     let point = point::read(bucket, id).await?;
-    let metadata = State::from_image(&point.metadata).map_err(|_| damaged())?;
-    if request.topic.as_ref().is_some_and(|topic| metadata.topic(topic).is_none()) {
+    let mut metadata = State::from_image(&point.metadata).map_err(|_| damaged())?;
+    if request.topic.as_ref().is_some_and(|name| !metadata.make_live(name, topic_id)) {
         return Ok(None);
     }
 
@@ -123,5 +138,19 @@ async fn read(
     for lane in &point.lanes {
         lanes.push(LaneRestore::load(bucket, lane, target, Random::new(random.next_u64())).await?);
     }
-    Ok(Some(Chosen { point, metadata, record, lanes, newest: id, passed_over: Vec::new() }))
+
+    if let Some(topic) = request.topic.as_ref().and_then(|name| metadata.topic(name)) {
+        for lane in &mut lanes {
+            topic.partitions().for_each(|(partition, _)| lane.undo_trim(partition));
+        }
+    }
+    Ok(Some(Chosen {
+        point,
+        metadata,
+        record,
+        lanes,
+        newest: id,
+        passed_over: Vec::new(),
+        found: None,
+    }))
 }

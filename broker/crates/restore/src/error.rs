@@ -20,8 +20,17 @@ pub enum RestoreError {
     #[error("No such restore point has the topic {0}: check its name, or choose another point.")]
     NoSuchTopic(String),
     #[error(
+        "The restore points have no records that the topic {0} has lost: they were purged or freed before their upload, \
+         or are older than all restore points. To restore the topic anyway, add --point."
+    )]
+    NoRecords(String),
+    #[error(
+        "Several topics have had the name {name}, and have lost records:\n{list}\nChoose one with --topic-id."
+    )]
+    SeveralTopics { name: String, list: String },
+    #[error(
         "Restore point {point} is unusable: {cause}. Upgrade corelogd if the point is from a later release, or \
-         put that object back. Otherwise --accept-lost-objects takes the newest usable point."
+         put that object back. Otherwise --accept-loss takes the newest usable point."
     )]
     UnusablePoint { point: PointId, cause: BucketError },
     #[error(
@@ -38,7 +47,7 @@ pub enum RestoreError {
     )]
     Unsteady,
     #[error(
-        "Restore point {point} lacks objects:\n{list}\nPut them back if you can. Otherwise --accept-lost-objects \
+        "Restore point {point} lacks objects:\n{list}\nPut them back if you can. Otherwise --accept-loss \
          restores everything that is intact."
     )]
     Defects { point: PointId, list: String },
@@ -57,7 +66,7 @@ pub fn describe_defects(defects: &[Defect], metadata: &State, count_max: usize) 
         let mut records = Vec::new();
         for (partition, offsets) in defect.offsets.iter().take(count_max) {
             let own = partition.without_queue_state();
-            let Some(topic) = metadata.topic_of(own) else { continue };
+            let Some(topic) = metadata.stored_topic_of(own) else { continue };
             let name = format!("{}/{}", topic.name, topic.index_of(own).unwrap_or_default());
             records.push(if own == *partition {
                 format!("{name} from offset {} to before {}", offsets.start, offsets.end)

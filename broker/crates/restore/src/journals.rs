@@ -12,6 +12,7 @@
 //! Queues need no fix, because their state is in the same lane as their records.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use corelog_base::account::Ledger;
 use corelog_base::codec::DecodeError;
@@ -26,7 +27,7 @@ use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 
-use crate::{NewBatch, OffsetJumps, RestoreError};
+use crate::{NewBatch, RestoreError};
 
 /// Maximum size of an appended batch. Large enough for the longest record.
 const BATCH_BYTES_MAX: usize = 32 << 10;
@@ -44,7 +45,7 @@ pub struct Mended {
 pub struct Journals<'a> {
     metadata: &'a State,
     partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
-    jumps: OffsetJumps,
+    jumps: &'a BTreeMap<PartitionId, Range<Offset>>,
     now: Wall,
     stored: Ledger,
     /// The replayed coordinators, by journal partition. Covers only the lane that is being copied.
@@ -60,7 +61,7 @@ impl<'a> Journals<'a> {
     pub fn new(
         metadata: &'a State,
         partitions: &'a BTreeMap<PartitionId, PartitionBounds>,
-        jumps: OffsetJumps,
+        jumps: &'a BTreeMap<PartitionId, Range<Offset>>,
         now: Wall,
     ) -> Self {
         let (groups, transactions, unreadable, mended) = Default::default();
@@ -117,7 +118,7 @@ impl<'a> Journals<'a> {
         };
         let offset_jump_of = |partition| {
             let end = self.partitions.get(&partition)?.next_offset;
-            Some(end..end.advance(self.jumps.offsets_in(self.metadata.topic_of(partition)?)))
+            Some(self.jumps.get(&partition).cloned().unwrap_or(end..end))
         };
 
         let mut batches = Vec::new();

@@ -6,7 +6,7 @@
 //! This crate does no I/O. [`restore`] issues requests through a [`Bucket`], and hands its files to an [`Output`]. The
 //! driver runs it for `corelogd restore`, and the simulator for its checks.
 //!
-//! `choice.rs` finds the restore point, and `journals.rs` explains what the restore changes in groups and transactions.
+//! `choice.rs` and `topic_search.rs` find the restore point, and `journals.rs` explains what the restore changes in groups and transactions.
 //! `offset_jumps.rs` keeps offsets from being used twice. `corelogd recover` uses these last two as well.
 //! `log/src/tier/restore.rs` lays out the segments.
 
@@ -17,6 +17,7 @@ mod error;
 mod journals;
 mod memory;
 mod offset_jumps;
+mod topic_search;
 
 use std::collections::BTreeMap;
 
@@ -30,7 +31,7 @@ pub use corelog_log::RestoredFile;
 use corelog_log::{LaneRestore, PartitionBounds};
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{
-    BrokerId, ClusterId, Incarnation, LaneId, Offset, PartitionId, Position,
+    BrokerId, ClusterId, Incarnation, LaneId, Offset, PartitionId, Position, TopicId,
 };
 use corelog_protocol::message::TRANSACTIONS_TOPIC;
 use corelog_remote_log::claim::{self, Claim};
@@ -40,15 +41,19 @@ use corelog_remote_log::{Bucket, last_writer};
 pub use error::{DEFECTS_MAX, RestoreError, describe_defects};
 pub use journals::{Journals, Mended};
 pub use memory::HeapMemory;
-pub use offset_jumps::{NewBatch, OffsetJumps};
+pub use offset_jumps::{LaneJumps, NewBatch, OffsetJumps};
+pub use topic_search::{FoundTopic, Loss};
 
 #[derive(Clone, Debug)]
 pub struct Request {
     pub url: Box<str>,
     pub point: PointChoice,
-    /// If set, the restore point must contain this topic. The topic's retention limit is lifted, so that records cannot
-    /// expire before they are copied. Losses in other topics do not have to be accepted.
+    /// If set, the restore point must contain this topic. The topic is undeleted, gets its recently trimmed records
+    /// back, and loses its retention limit, so that no record expires before it is copied. Losses in other topics do
+    /// not have to be accepted. Only for [`Mode::ReadOnly`], because another topic of that name is dropped.
     pub topic: Option<String>,
+    /// Chooses among several topics that have had that name.
+    pub topic_id: Option<TopicId>,
     pub mode: Mode,
     /// Whether to restore everything that is intact, from the newest usable restore point. If not set, any loss fails
     /// the restore before the bucket is claimed.
@@ -74,6 +79,7 @@ impl Request {
             url: url.into(),
             point: PointChoice::Newest,
             topic: None,
+            topic_id: None,
             mode: Mode::ReadOnly,
             accepts_loss: false,
             reuses_offsets: false,
@@ -137,6 +143,8 @@ pub enum Progress {
 
 #[derive(Debug)]
 pub struct Restored {
+    /// The id of the new cluster.
+    pub cluster: ClusterId,
     pub point: PointId,
     pub time: Wall,
     /// The metadata for the broker's first startup, in the same form that `corelogd recover` produces.
@@ -150,6 +158,8 @@ pub struct Restored {
     /// The objects that are missing or damaged, with their lost records. Packs in the remote log are only looked up,
     /// not read.
     pub defects: Vec<Defect>,
+    /// Why this restore point was chosen for the request's topic, unless the request has chosen it.
+    pub found: Option<FoundTopic>,
 }
 
 /// A bucket's newest usable restore point, for comparison with surviving disks.
@@ -199,6 +209,7 @@ pub async fn restore(
     output: &mut impl Output,
 ) -> Result<Restored, RestoreError> {
     assert!(request.directory_count > 0);
+    assert!(request.topic.is_none() || request.mode == Mode::ReadOnly);
     let bucket = &bucket.at(&request.url);
 
     let chosen = choose(bucket, request).await?;
@@ -253,7 +264,7 @@ async fn copy_point(
 
     // A group's offsets may refer to any lane, so all end offsets must be known before the first journal is fixed up.
     let metadata = new_metadata(request, &chosen.metadata, generation);
-    let all = metadata.topics().values().flat_map(|topic| topic.partitions());
+    let all = metadata.stored_topics().flat_map(|topic| topic.partitions());
     let mut partitions: BTreeMap<_, _> =
         all.map(|(id, _)| (id, PartitionBounds::default())).collect();
     partitions.extend(chosen.lanes.iter().flat_map(LaneRestore::partitions));
@@ -262,11 +273,14 @@ async fn copy_point(
     // offsets of those clusters too, so the offset jump must skip past all of them.
     let claimed = generation.filter(|_| !request.reuses_offsets);
     let offset_jumps =
-        OffsetJumps::new(&metadata, claimed.map_or(0, |own| own.saturating_sub(point.generation)));
+        OffsetJumps::new(&metadata, claimed.map_or(0, |own| own.saturating_sub(point.generation)))
+            .aged(time, request.now);
+    let end_of = |partition| partitions.get(&partition).map(|bounds| bounds.next_offset);
+    let jumps_in = |lane| offset_jumps.in_lane(&metadata, lane, end_of);
+    let ranges = chosen.lanes.iter().flat_map(|lane| jumps_in(lane.lane()).ranges).collect();
 
-    let mut journals = Journals::new(&metadata, &partitions, offset_jumps, request.now);
-    let offset_jumps_of = |lane| offset_jumps.batches(&metadata, lane);
-    let losses = copy_lanes(chosen.lanes, request, &mut journals, offset_jumps_of, output).await?;
+    let mut journals = Journals::new(&metadata, &partitions, &ranges, request.now);
+    let losses = copy_lanes(chosen.lanes, request, &mut journals, jumps_in, output).await?;
     let mended = journals.mended();
 
     // If both the lookup and the copy found an object defective, keep the copy's report, which says exactly which
@@ -278,8 +292,19 @@ async fn copy_point(
         return Err(RestoreError::Defects { point, list });
     }
 
-    let passed_over = chosen.passed_over;
-    Ok(Restored { point, time, metadata, partitions, mended, offset_jumps, passed_over, defects })
+    let Chosen { passed_over, found, .. } = chosen;
+    Ok(Restored {
+        cluster: request.cluster,
+        point,
+        time,
+        metadata,
+        partitions,
+        mended,
+        offset_jumps,
+        passed_over,
+        defects,
+        found,
+    })
 }
 
 /// Claims the bucket's next generation, and returns that generation.
@@ -341,7 +366,7 @@ async fn copy_lanes(
     lanes: Vec<LaneRestore>,
     request: &Request,
     journals: &mut Journals<'_>,
-    offset_jumps_of: impl Fn(LaneId) -> Vec<NewBatch>,
+    jumps_in: impl Fn(LaneId) -> LaneJumps,
     output: &mut impl Output,
 ) -> Result<Vec<Defect>, RestoreError> {
     let lane_count = lanes.len();
@@ -365,7 +390,11 @@ async fn copy_lanes(
         lane.copy(&mut memory, on_batch, on_file).await?;
 
         losses.extend_from_slice(lane.losses());
-        for batch in offset_jumps_of(lane.lane()).into_iter().chain(journals.mend()?) {
+        let jumps = jumps_in(lane.lane());
+        for (partition, jump) in jumps.listed() {
+            lane.list_jump(*partition, jump.clone());
+        }
+        for batch in jumps.batches().chain(journals.mend()?) {
             lane.append(batch.partition, batch.offsets, batch.body);
         }
         output.write(directory, lane.finish(&mut memory)).map_err(RestoreError::Write)?;

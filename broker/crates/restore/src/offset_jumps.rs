@@ -1,24 +1,37 @@
 //! Keeps new records from reusing the offsets of lost ones.
 //!
 //! Suppose that a consumer has read up to offset 150, but the restored partition ends at 100. If new records began at
-//! 100, the consumer would silently skip fifty of them. So each partition gets an offset jump: a batch without records
-//! that covers a billion offsets. A fetch at 150 returns that batch and then the first new record, as it would after
-//! compaction.
+//! 100, the consumer would silently skip fifty of them. So each partition gets an offset jump: batches without records
+//! that cover at least a billion offsets. A fetch at 150 returns such a batch and then the first new record, as it would
+//! after compaction.
+//!
+//! Two recoveries from copies of the same disks know nothing of each other. So the jump also grows with the time since
+//! the surviving state was written, and the later recovery starts beyond the offsets that the earlier one has handed out.
 
+use std::ops::Range;
+
+use corelog_base::io::time::Wall;
 use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::State;
 use corelog_controller::topic::Topic;
 use corelog_protocol::batch::{EMPTY_BATCH_OFFSETS_MAX, RECORDS_PER_BATCH_MAX, empty_batch};
-use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{CleanupPolicy, is_state_topic};
 
-/// Offsets covered by one batch of an offset jump. A round number keeps the old end offset recognizable in the new
-/// offsets.
+/// Offsets covered by one batch of an offset jump.
 const BATCH_OFFSETS: u32 = 1_000_000_000;
 /// Offsets covered by one batch of an offset jump before cluster version 4. Release 0.4.0 cannot read a batch with a
 /// billion offsets.
 const OLD_BATCH_OFFSETS: u32 = 1_000_000;
-const BATCHES_MAX: u64 = 16;
+/// Maximum number of batches for the clusters that may have continued from the same state.
+const CLUSTERS_MAX: u64 = 16;
+/// How fast the jump grows with the age of the state. A partition rarely averages 250,000 records a second.
+const OFFSETS_PER_MS: u64 = 250;
+/// Beyond this age, the jump grows more slowly, so that it takes five more months to reach its limit.
+const FAST_GROWTH_MS: u64 = 4 * 24 * 3_600_000;
+const LATE_OFFSETS_PER_MS: u64 = 10;
+/// Maximum number of batches for the age, which bounds the disk space of a jump.
+const AGE_BATCHES_MAX: u64 = 216;
 
 const _: () = assert!(BATCH_OFFSETS <= EMPTY_BATCH_OFFSETS_MAX);
 const _: () = assert!(OLD_BATCH_OFFSETS <= RECORDS_PER_BATCH_MAX);
@@ -31,51 +44,98 @@ pub struct NewBatch {
     pub body: Vec<u8>,
 }
 
-/// The size of the offset jumps in a new cluster.
+/// The size of the offset jumps in a new cluster, or in one of its lanes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OffsetJumps {
-    batch_offsets: u32,
-    batch_count: u64,
+    offsets: u64,
+    cluster_version: u16,
 }
 
 impl OffsetJumps {
     /// Computes the size of the offset jumps. `clusters_before` is the number of clusters that may have continued from
     /// the same state, and 0 means no offset jump.
     pub fn new(metadata: &State, clusters_before: u64) -> Self {
-        let is_upgraded = metadata.settings().version >= CLUSTER_VERSION_0_5;
-        let batch_offsets = if is_upgraded { BATCH_OFFSETS } else { OLD_BATCH_OFFSETS };
-        Self { batch_offsets, batch_count: clusters_before.min(BATCHES_MAX) }
+        let none = Self { offsets: 0, cluster_version: metadata.settings().version };
+        Self { offsets: clusters_before.min(CLUSTERS_MAX) * none.batch_offsets(), ..none }
     }
 
-    /// Returns the longest possible offset jumps. These are used when a lane's end offsets are unknown, so that all
-    /// lost offsets are still covered.
-    pub fn longest(self) -> Self {
-        Self { batch_count: self.batch_count.min(1) * BATCHES_MAX, ..self }
+    fn batch_offsets(self) -> u64 {
+        let is_upgraded = self.cluster_version >= CLUSTER_VERSION_0_5;
+        u64::from(if is_upgraded { BATCH_OFFSETS } else { OLD_BATCH_OFFSETS })
+    }
+
+    /// Lengthens the jumps for a state that was written at `written_at`.
+    pub fn aged(self, written_at: Wall, now: Wall) -> Self {
+        let age_ms = now.0.saturating_sub(written_at.0).max(0).cast_unsigned();
+        let early = age_ms.min(FAST_GROWTH_MS) * OFFSETS_PER_MS;
+        let late = age_ms.saturating_sub(FAST_GROWTH_MS).saturating_mul(LATE_OFFSETS_PER_MS);
+        self.lengthened(early.saturating_add(late).min(AGE_BATCHES_MAX * self.batch_offsets()))
+    }
+
+    /// Lengthens the jumps for a lane whose end offsets are unknown, so that they also cover all its lost offsets.
+    pub fn for_lost_lane(self) -> Self {
+        self.lengthened(CLUSTERS_MAX * self.batch_offsets())
+    }
+
+    fn lengthened(self, more: u64) -> Self {
+        if self.offsets == 0 { self } else { Self { offsets: self.offsets + more, ..self } }
     }
 
     /// The number of offsets that an offset jump skips in each affected partition.
     pub fn offsets(self) -> u64 {
-        self.batch_count * u64::from(self.batch_offsets)
+        self.offsets
     }
 
-    pub fn offsets_in(self, topic: &Topic) -> u64 {
+    /// The offset jump in a partition of `topic` that ends at `end`. It may be empty.
+    pub fn range(self, topic: &Topic, end: Offset) -> Range<Offset> {
         // Journals and job queues need no offset jump, because their read positions are restored together with their
         // lane.
         let has_consumers =
             !is_state_topic(&topic.name) && topic.settings.cleanup.policy != CleanupPolicy::Queue;
-        if has_consumers { self.offsets() } else { 0 }
+        end..end.advance(if has_consumers { self.offsets } else { 0 })
     }
 
-    /// The offset jump batches for all partitions in a lane.
-    pub fn batches(self, metadata: &State, lane: LaneId) -> Vec<NewBatch> {
-        let offsets = self.batch_offsets;
-        let mut batches = Vec::new();
-        for topic in metadata.topics().values().filter(|topic| self.offsets_in(topic) > 0) {
+    /// The offset jumps of all partitions in a lane, given their end offsets.
+    pub fn in_lane(
+        self,
+        metadata: &State,
+        lane: LaneId,
+        end_of: impl Fn(PartitionId) -> Option<Offset>,
+    ) -> LaneJumps {
+        let mut ranges = Vec::new();
+        for topic in metadata.stored_topics() {
             for (partition, _) in topic.partitions().filter(|(_, place)| place.lane == lane) {
-                let offset_jump = |_| NewBatch { partition, offsets, body: empty_batch(offsets) };
-                batches.extend((0..self.batch_count).map(offset_jump));
+                let range = end_of(partition).map(|end| self.range(topic, end));
+                ranges.extend(
+                    range.filter(|range| !range.is_empty()).map(|range| (partition, range)),
+                );
             }
         }
-        batches
+        LaneJumps { size: self, ranges }
+    }
+}
+
+/// The offset jumps of one lane.
+#[derive(Debug)]
+pub struct LaneJumps {
+    size: OffsetJumps,
+    pub ranges: Vec<(PartitionId, Range<Offset>)>,
+}
+
+impl LaneJumps {
+    /// The empty batches that make up the jumps.
+    pub fn batches(&self) -> impl Iterator<Item = NewBatch> {
+        let batch_offsets = self.size.batch_offsets();
+        self.ranges.iter().flat_map(move |&(partition, Range { start, end })| {
+            (start.0..end.0).step_by(batch_offsets as usize).map(move |first| {
+                let offsets = (end.0 - first).min(batch_offsets) as u32;
+                NewBatch { partition, offsets, body: empty_batch(offsets) }
+            })
+        })
+    }
+
+    /// The jumps that the lane's checkpoints should list. Release 0.5.0 cannot read such a list.
+    pub fn listed(&self) -> &[(PartitionId, Range<Offset>)] {
+        if self.size.cluster_version > CLUSTER_VERSION_0_5 { &self.ranges } else { &[] }
     }
 }

@@ -17,6 +17,7 @@ spec:
   template:
     metadata:
       labels: {{- include "corelog.selector" . | nindent 8 }}
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "9420"
@@ -25,6 +26,9 @@ spec:
     spec:
       {{- with (.Values.bucket).serviceAccount }}
       serviceAccountName: {{ . | quote }}
+      {{- end }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . | quote }}
       {{- end }}
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -79,6 +83,15 @@ spec:
               "CORELOG_RUNTIME_IO" (ternary "io_uring" "threads" .Values.ioUring.enabled)
               "CORELOG_LOG_FORMAT" "json"
             }}
+            {{- with (.Values.bucket).url }}
+            {{- $_ := set $settings "CORELOG_BUCKET_URL" . }}
+            {{- end }}
+            {{- if (.Values.bucket).restore }}
+            {{- if not (and .Values.bucket.url .Values.clusterId) }}
+            {{- fail "bucket.restore needs bucket.url and a new clusterId, for example from `openssl rand -hex 16`" }}
+            {{- end }}
+            {{- $_ := set $settings "CORELOG_BUCKET_RESTORE" "true" }}
+            {{- end }}
             {{- $pools := list }}
             {{- $ordinary := int .Values.cores }}
             {{- range $pool, $shards := .Values.pools }}
@@ -105,12 +118,12 @@ spec:
             limits:
               cpu: {{ .Values.cores | quote }}
               memory: {{ .Values.memory }}
-          # A start may take long: the broker waits for its name, and recovers its logs.
+          # A start may take long: the broker waits for its name, and recovers its logs or restores them.
           startupProbe:
             httpGet: { path: /livez, port: admin, scheme: HTTPS }
             periodSeconds: 2
             timeoutSeconds: 5
-            failureThreshold: 900
+            failureThreshold: {{ if (.Values.bucket).restore }}43200{{ else }}900{{ end }}
           livenessProbe:
             httpGet: { path: /livez, port: admin, scheme: HTTPS }
             timeoutSeconds: 5
@@ -145,10 +158,12 @@ spec:
           volumeMounts:
             - { name: data, mountPath: /var/lib/corelog }
             - { name: key, mountPath: /etc/corelog, readOnly: true }
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - name: key
           # 288 is the mode 0440.
           secret: { secretName: {{ include "corelog.keySecret" . }}, defaultMode: 288 }
+        {{- with .Values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - metadata:
         name: data

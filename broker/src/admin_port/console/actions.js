@@ -85,7 +85,8 @@ const ACTIONS = {
     title: ({ topic }) => `Delete ${topic}`,
     confirms: "topic",
     next: () => address("topics"),
-    done: ({ deleted }) => `Deleted topic ${deleted}.`,
+    done: ({ deleted, grace_ms }) =>
+      `Deleted topic ${deleted}.${grace_ms ? ` To bring it back, run: corelog topic undelete ${deleted}` : ""}`,
   },
   "group/reset": {
     button: "Reset offsets",

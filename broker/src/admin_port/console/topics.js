@@ -52,7 +52,7 @@ const offsetsRequest = ({ name, partitions, has_quorum }) =>
 /** Counts the offsets of all partitions. Null if the leader of one has not answered. */
 function offsetCount({ places }) {
   if (places.some((place) => place.problem)) return null;
-  return places.reduce((total, place) => total + place.committed_end - place.log_start, 0);
+  return places.reduce((total, place) => total + place.offset_count, 0);
 }
 
 function renderSummary(topic, _query, offsets) {

@@ -107,10 +107,10 @@ struct Arguments {
     moved: bool,
     /// Starts despite missing, empty or outdated files. Records that no other broker has are lost, and a replicated
     /// lane reuses their offsets for new records. Pass this option for one startup only.
-    #[arg(long)]
-    accept_lost_files: bool,
-    /// With --accept-lost-files: starts even though a restore point in the bucket may contain the lost records.
-    #[arg(long, requires = "accept_lost_files")]
+    #[arg(long, alias = "accept-lost-files")]
+    accept_loss: bool,
+    /// With --accept-loss: starts even though a restore point in the bucket may contain the lost records.
+    #[arg(long, requires = "accept_loss")]
     ignore_bucket: bool,
     /// Starts without the disk with this number, even if that disk held the metadata or was replaced by an empty
     /// directory. The startup error shows the number. This option discards no records.
@@ -397,7 +397,7 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
         config.log_level = level.as_str().to_lowercase();
     }
     config.is_moved = arguments.moved;
-    config.accepts_lost_files = arguments.accept_lost_files;
+    config.accepts_lost_files = arguments.accept_loss;
     config.ignores_bucket = arguments.ignore_bucket;
     config.lost_disks.clone_from(&arguments.lost_disk);
 

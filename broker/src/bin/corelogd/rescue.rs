@@ -30,8 +30,8 @@ pub struct RecoverArguments {
     dry_run: bool,
     /// Accepts the loss of missing files. If one of a broker's directories is not listed, also accepts the loss of that
     /// directory and its lanes.
-    #[arg(long)]
-    accept_lost_files: bool,
+    #[arg(long, alias = "accept-lost-files")]
+    accept_loss: bool,
     /// Continues even if the cluster's bucket has more data than these directories, or cannot be read.
     #[arg(long)]
     ignore_bucket: bool,
@@ -45,7 +45,7 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
     // Reading the directories is slow, so detect a bad survey file first.
     let surveys = arguments.surveys.iter().map(|file| Survey::read(file));
     let surveys = surveys.collect::<Result<Vec<_>, _>>()?;
-    let survivors = Survivors::read(&arguments.directories, arguments.accept_lost_files)?;
+    let survivors = Survivors::read(&arguments.directories, arguments.accept_loss)?;
     if let Some(folder) = &arguments.write_survey {
         let files = survivors.write_surveys(folder)?;
         say(&format!(

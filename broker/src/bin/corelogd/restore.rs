@@ -7,10 +7,11 @@ use bytesize::ByteSize;
 use corelog_base::io::time::Wall;
 use corelog_broker::StartError;
 use corelog_broker::restore::{
-    DEFECTS_MAX, Mended, Mode, OffsetJumps, PointChoice, Progress, REPORT_FILE, Restore, Restored,
-    describe_defects, list_points,
+    DEFECTS_MAX, FoundTopic, Loss, Mended, Mode, OffsetJumps, PointChoice, Progress, REPORT_FILE,
+    Restore, Restored, describe_defects, list_points,
 };
 use corelog_controller::topic::{Topic, is_internal_name};
+use corelog_protocol::ids::TopicId;
 
 use crate::say;
 
@@ -38,16 +39,20 @@ pub struct RestoreArguments {
     /// keeps running.
     #[arg(long)]
     read_only: bool,
-    /// Chooses the last restore point that contains this topic, and lifts the topic's retention limits.
-    #[arg(long, value_name = "NAME", requires = "read_only")]
+    /// Gets this topic back after a deletion, a trim or a wrong retention. Chooses the restore point that has the most
+    /// of the lost records, and lifts the topic's retention limits.
+    #[arg(long, value_name = "NAME", requires = "read_only", conflicts_with = "take_over")]
     topic: Option<String>,
+    /// Chooses among several topics that have had that name. Without it, the command lists their ids.
+    #[arg(long, value_name = "ID", requires = "topic")]
+    topic_id: Option<u32>,
     /// Makes the new broker take ownership of the bucket, for disaster recovery. If another cluster still uses the
     /// bucket, that cluster permanently loses ownership.
     #[arg(long, conflicts_with = "read_only")]
     take_over: bool,
     /// Uses the newest usable restore point, restores everything that is intact, and lists the rest.
-    #[arg(long)]
-    accept_lost_objects: bool,
+    #[arg(long, alias = "accept-lost-objects")]
+    accept_loss: bool,
     /// Reuses the offsets of lost records for new ones. Consumers that track their own position will then skip records.
     #[arg(long)]
     reuse_offsets: bool,
@@ -86,10 +91,12 @@ pub fn restore(arguments: &RestoreArguments) -> Result<(), StartError> {
     let restore = Restore {
         url: arguments.url.clone(),
         directories: arguments.data.clone(),
+        cluster: None,
         point: arguments.point.unwrap_or(PointChoice::Newest),
         topic: arguments.topic.clone(),
+        topic_id: arguments.topic_id.map(TopicId),
         mode: if arguments.read_only { Mode::ReadOnly } else { Mode::TakeOver },
-        accepts_loss: arguments.accept_lost_objects,
+        accepts_loss: arguments.accept_loss,
         reuses_offsets: arguments.reuse_offsets,
     };
     let mut shown_at = Instant::now();
@@ -141,6 +148,7 @@ fn report(restored: &Restored, only: Option<&str>) -> String {
         ));
     }
 
+    lines.extend(restored.found.map(search_report));
     lines.push(mending_report(restored.mended, restored.offset_jumps));
     if let Some((newest, cause)) = restored.passed_over.first() {
         let count = restored.passed_over.len();
@@ -159,13 +167,24 @@ fn report(restored: &Restored, only: Option<&str>) -> String {
     lines.join("\n")
 }
 
+fn search_report(found: FoundTopic) -> String {
+    let mut text = format!("\nSelected topic {found}. Override this with --point and --topic-id.");
+    if let Loss::Trimmed { later_records: count @ 1.., .. } = found.loss {
+        text += &format!(
+            "\n{count} records that were written after this point have been removed too. Each following point has some \
+             of them:\nrestore those with --point."
+        );
+    }
+    text
+}
+
 /// Describes how a restore or a recovery affects the old cluster's clients.
 pub fn mending_report(mended: Mended, jumps: OffsetJumps) -> String {
     let Mended { fenced_ids, open_transactions, offsets_cut_back } = mended;
     let offsets = match jumps.offsets() {
         0 => "New records get the next offsets, which lost records may have had.".into(),
         count => format!(
-            "New records skip {count} offsets, so that no consumer's old position hides them."
+            "New records skip at least {count} offsets, so that no consumer's old position hides them."
         ),
     };
     format!(
@@ -184,8 +203,9 @@ fn next_steps(restore: &Restore, restored: &Restored) -> String {
         }
         false => "",
     };
+    let cluster = restored.cluster.0;
     let start = format!(
-        "\nThe directories belong to a single broker with a new cluster id. Old records stay in the bucket.\n\
+        "\nThe directories belong to a single broker with the new cluster id {cluster:032x}.\nOld records stay in the bucket.\n\
          1. Start it without the table [cluster], and with the bucket's credentials: corelogd{data}{key}"
     );
 

@@ -17,7 +17,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::{
-    BrokerId, ClusterId, Epoch, Incarnation, LaneId, Offset, PartitionId, ShardId, TopicId,
+    BrokerId, ClusterId, Epoch, Incarnation, LaneId, NameTag, Offset, PartitionId, ShardId, TopicId,
 };
 use corelog_protocol::message::{
     AuthChallenge, Brokers, Encoder, ErrorReply, Fetch, FetchReply, FetchedPartition, Hello,
@@ -201,7 +201,7 @@ impl Play {
         let request = match tape.u8() % 3 {
             0 => AdminRequest::ListTopics,
             1 => AdminRequest::call(TopicDescribe { name: "t".into() }),
-            _ => AdminRequest::call(TopicDelete { name: "t".into(), timeout_ms: 0 }),
+            _ => AdminRequest::call(TopicDelete::of("t")),
         };
         let deadline = self.now.monotonic.after(5_000_000_000);
         self.engine.request(self.now, request, deadline, &mut self.effects);
@@ -397,6 +397,7 @@ impl Asked {
             FrameKind::Offsets => {
                 let asked = Offsets::decode(&self.control).expect("an honest client");
                 let answer = |query: &corelog_protocol::message::OffsetsQuery| OffsetsAnswer {
+                    jumps: Default::default(),
                     partition: query.partition,
                     error: None,
                     log_start: Offset(0),
@@ -494,6 +495,9 @@ fn topic() -> TopicInfo {
     };
     TopicInfo {
         has_bucket: false,
+        generation: 1,
+        name_tag: NameTag::UNSTATED,
+        delete_grace_ms: 0,
         id: TopicId(1),
         name: "t".into(),
         configs: Vec::new(),

@@ -43,7 +43,7 @@ fn check(state: &State) {
             assert!(!state.is_deleted(partition));
         }
     }
-    for range in state.deleted() {
+    for range in state.purged() {
         assert!(state.is_deleted(range.first));
         let last = PartitionId(range.first.0 + (range.count - 1));
         assert!(state.is_deleted(last) && state.topic_of(last).is_none());
@@ -72,8 +72,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
         state.apply(&command);
         commands.push(command);
     }
-    commands.push(Command::TopicDelete { name: "a".into() });
-    commands.push(Command::TopicDelete { name: "bb".into() });
+    commands.push(Command::TopicDeleteAndPurge { name: "a".into() });
+    commands.push(Command::TopicDeleteAndPurge { name: "bb".into() });
     state.apply(&commands[4]);
     let script = |script, commands: &[Command]| {
         commands.iter().fold(script, |script: Script, one| script.bytes(&one.encode())).0

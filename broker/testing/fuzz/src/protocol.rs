@@ -245,7 +245,7 @@ fn data_and_topic_seeds() -> Vec<Vec<u8>> {
         }),
         message_seed(TopicList { after: "a".into(), count_max: 5 }),
         message_seed(TopicDescribe { name: "orders".into() }),
-        message_seed(TopicDelete { name: "orders".into(), timeout_ms: 0 }),
+        message_seed(TopicDelete::of("orders")),
     ]
 }
 

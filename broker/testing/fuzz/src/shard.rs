@@ -96,7 +96,7 @@ impl Play {
             }
             8 => {
                 let (name, timeout_ms) = (TOPICS[tape.below(3)].into(), 0);
-                self.ask(tape, &TopicDelete { name, timeout_ms });
+                self.ask(tape, &TopicDelete { name, timeout_ms, purge: false });
             }
             9 => {
                 let name = String::from_utf8_lossy(tape.bytes()).into_owned();

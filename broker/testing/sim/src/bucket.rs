@@ -121,12 +121,17 @@ pub fn unavailable(request: &BucketRequest) -> BucketResult {
 fn list(objects: &BTreeMap<Box<str>, Object>, folder: &str) -> Vec<ListedObject> {
     let prefix = format!("{folder}/");
     let listed = objects.iter().filter_map(|(name, object)| {
-        let name = name.strip_prefix(&prefix).filter(|name| !name.contains('/'))?;
+        let name = name.strip_prefix(&prefix)?;
+        if let Some(slash) = name.find('/') {
+            return Some(ListedObject { name: name[..=slash].into(), bytes: 0, written_at: 0 });
+        }
         let (bytes, written_at) = (object.content.len() as u64, object.written_at.0);
         Some(ListedObject { name: name.into(), bytes, written_at })
     });
     // Object stores do not guarantee any listing order.
-    listed.rev().collect()
+    let mut listed: Vec<_> = listed.rev().collect();
+    listed.dedup();
+    listed
 }
 
 #[cfg(test)]

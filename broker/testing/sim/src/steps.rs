@@ -30,6 +30,7 @@ pub fn event_number(event: &Event) -> u64 {
         Event::Dialed { dial, conn } => 11 + (dial.0 << 8) + (u64::from(conn.is_some()) << 63),
         Event::AddressesResolved { brokers } => 12 + ((brokers.len() as u64) << 8),
         Event::DirectoryLost { directory } => 18 + (u64::from(directory.0) << 8),
+        Event::FoundingPermitted => 41,
         Event::JournalLost { directory } => 38 + (u64::from(directory.0) << 8),
         Event::DiskPaced { until, .. } => 39 + (until.0 << 8),
         Event::DirectoriesAged { age } => 13 + (u64::from(*age) << 8),

@@ -65,10 +65,11 @@ fn check_lists_and_deletions(execute: &mut impl FnMut(BucketRequest) -> BucketRe
         let put = BucketRequest::Put { name: name.clone(), parts: vec!["data".into()] };
         assert_eq!(execute(put), Ok(BucketDone::Done));
     }
+    objects.push(("deeper/".into(), 0));
     assert_eq!(list(execute, "lanes/2"), objects);
 
     names[0] = "lanes/2/missing".into();
-    objects.truncate(1);
+    objects.drain(1..12);
     assert_eq!(execute(BucketRequest::Delete { names }), Ok(BucketDone::Done));
     assert_eq!(execute(BucketRequest::Delete { names: Vec::new() }), Ok(BucketDone::Done));
     assert_eq!(list(execute, "lanes/2"), objects);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use corelog::bucket::{BucketIntegrity, BucketOperate, BucketState};
-use corelog::group::ResetTo;
+use corelog::group::{GroupConfig, ResetTo};
 use corelog::queue::QueueConfig;
 use corelog::transaction::TransactionalConfig;
 use corelog::{Client, Login, Offset, Position, Record, TopicSettings};
@@ -22,7 +22,7 @@ use crate::kafka_nodes::ask;
 use crate::recover::copy;
 use crate::support::{PATIENCE, eventually, real_directory, send_numbered, small_config};
 
-/// Size of a partition's offset jump in a restore.
+/// Minimum size of a partition's offset jump in a restore.
 const GAP: u64 = 1_000_000_000;
 
 /// Runs `corelogd restore` in `root`, with the bucket there. Returns its output: the report, or the error.
@@ -133,7 +133,7 @@ fn lost_cluster_returns_with_records_users_offsets_jobs_and_whole_transactions()
     // The group had read three partitions to the end, and continues after their offset jumps.
     let restored = committed_offsets(&client, "billing");
     assert_eq!(restored[..3], offsets[..3]);
-    assert!(restored[3..].iter().copied().eq(offsets[3..].iter().map(|old| old.advance(GAP))));
+    assert!(restored[3..].iter().zip(&offsets[3..]).all(|(new, old)| *new >= old.advance(GAP)));
 
     let mut worker = client.queue(QueueConfig::new("jobs")).unwrap();
     let jobs = [(); 2].map(|()| worker.recv_blocking(PATIENCE).unwrap().unwrap());
@@ -278,13 +278,51 @@ fn clients_outlive(rescue: fn(&Path)) {
 }
 
 #[test]
+fn second_recovery_of_the_same_disks_starts_beyond_the_first_and_counts_leave_the_jumps_out() {
+    let Some(root) = real_directory() else { return };
+    let root = root.path();
+    let (client, broker) = start(root, "first");
+    client.admin().create_topic("orders", 1).unwrap();
+    send_numbered(&client.producer(), "orders", &mut 0, 20);
+    broker.stop();
+    copy(&root.join("first"), &root.join("second"));
+
+    let [first, second] = ["first", "second"].map(|data| {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        corelogd(root, &format!("recover {data} --yes")).unwrap();
+        let (client, _broker) = start(root, data);
+        let admin = client.admin();
+        let start = eventually(PATIENCE, || admin.offsets("orders", 0, Position::End)).found;
+        send_numbered(&client.producer(), "orders", &mut 20, 5);
+
+        let bounds = admin.offsets("orders", 0, Position::Beginning).unwrap();
+        assert_eq!((bounds.backlog, bounds.count_before(bounds.committed_end)), (25, 25));
+        for (target, lag) in [(ResetTo::Position(Position::End), 0), (ResetTo::Shift(-10), 10)] {
+            let plan = eventually(PATIENCE, || admin.plan_reset("billing", "orders", target));
+            admin.reset_group("billing", &plan).unwrap();
+            assert_eq!(admin.group_lag("billing").unwrap()[0].lag, Some(lag));
+        }
+
+        // The group loses its ten unread records, which lie on both sides of the jump.
+        admin.delete_records("orders", 0, bounds.committed_end).unwrap();
+        let mut member = client.join(GroupConfig::new("billing", ["orders"])).unwrap();
+        member.recv_blocking(PATIENCE).unwrap_err();
+        member.commit().wait().unwrap();
+        assert_eq!(admin.group_lag("billing").unwrap()[0].lost, 10);
+        start..bounds.committed_end
+    });
+    // The first cluster could have written 250,000 records in the second between the two recoveries.
+    assert!(first.start.0 + 250_000 <= second.start.0, "{first:?} and {second:?}");
+}
+
+#[test]
 fn drill_finds_a_deleted_topic_and_leaves_the_bucket_to_its_owner() {
     let Some(root) = real_directory() else { return };
     let root = root.path();
     let (live, broker) = start_shop(root);
     let orders = values(&live, "orders");
     let with_topic = checkpoint(&live);
-    live.admin().delete_topic("orders").unwrap();
+    live.admin().delete_and_purge_topic("orders").unwrap();
     checkpoint(&live);
     broker.stop();
     let objects = files_below(&root.join("bucket"));
@@ -347,7 +385,7 @@ fn restore_names_missing_records_and_is_repeated_after_its_failure() {
     };
     assert!(matches!(refusal, StartError::RestoreUnfinished { .. }), "{refusal}");
 
-    let report = restore(root, "--data new --take-over --accept-lost-objects").unwrap();
+    let report = restore(root, "--data new --take-over --accept-loss").unwrap();
     assert!(report.contains(".pack is missing"), "{report}");
 
     // A crash before the restore's last step leaves all files, and the marker.

@@ -65,7 +65,7 @@ fn broker_serves_while_nobody_reads_its_log_and_reports_the_dropped_lines() {
 
     // The shard logs each rejected deletion with the topic's name. Together, these lines overflow the queue.
     let mut request = Vec::new();
-    TopicDelete { name: "t".repeat(240), timeout_ms: 0 }.encode(2, &mut request);
+    TopicDelete { name: "t".repeat(240), timeout_ms: 0, purge: false }.encode(2, &mut request);
     let mut raw = RawClient::connect(&address);
     (0..15_000).for_each(|_| drop(raw.call(&request, FrameKind::Error)));
 

@@ -106,7 +106,7 @@ fn serves_through_a_restart(directory: &Path, options: &[&str], forbidden: &[&st
             consumer.assign("t", 0, Position::Beginning);
             let batch = consumer.poll(PATIENCE).unwrap().unwrap();
             assert!(batch.records().next().unwrap().value == Some(&value[..]));
-            client.admin().delete_topic("t").unwrap();
+            client.admin().delete_and_purge_topic("t").unwrap();
             eventually(PATIENCE, || {
                 let reclaimed = client.admin().status("log_").unwrap().total("log_bytes_reclaimed");
                 reclaimed.filter(|bytes| *bytes > 2 << 20).ok_or(format!("{reclaimed:?}"))

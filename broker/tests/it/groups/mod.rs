@@ -4,6 +4,7 @@ mod book;
 mod examples;
 mod lag;
 mod queues;
+mod undelete;
 mod unfinished;
 mod untold;
 

@@ -32,7 +32,7 @@ input! {
         /// Interval between restore points. Default: unchanged, or 5m.
         #[arg(long, value_name = "TIME")]
         pub point_interval: Option<Span>,
-        /// How long restore points are kept. Default: unchanged, or 2d.
+        /// How long restore points are kept. Default: unchanged, or 7d.
         #[arg(long, value_name = "TIME")]
         pub keep_points: Option<Span>,
         /// Claim the bucket even if objects are missing, or if another copy of this cluster owns the bucket. From then

@@ -1,6 +1,7 @@
-//! Operations on topics. This file contains the reports. `settings` creates and alters topics, and `removal` trims,
-//! protects and deletes them.
+//! Operations on topics. This file contains the reports. `settings` creates and alters topics, `removal` trims and
+//! protects them, and `deletion` deletes and undeletes them.
 
+mod deletion;
 mod removal;
 mod settings;
 
@@ -8,11 +9,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use corelog::{
-    Admin, BrokerId, BrokerPlace, ErrorCode, NoEffect, PartitionOffsets, PartitionPlace, Position,
-    TopicId, TopicInfo, TopicSettings, TopicSummary,
+    Admin, BrokerId, BrokerPlace, DeletedTopicSummary, ErrorCode, NoEffect, PartitionOffsets,
+    PartitionPlace, Position, TopicId, TopicInfo, TopicSettings, TopicSummary,
 };
 use corelog_protocol::message::PROTECTED_CONFIG;
-pub use removal::{DeleteTopic, ProtectTopic, TrimTopic, Trimmed, UnprotectTopic};
+pub use deletion::{DeleteTopic, DeletionTarget, TopicDeletion, UndeleteTopic};
+pub use removal::{ProtectTopic, TrimTopic, Trimmed, UnprotectTopic};
 pub use settings::{AlterTopic, CreateTopic, Created};
 
 use crate::{Error, ErrorKind, Operation, Result, Session, input, results};
@@ -48,7 +50,7 @@ results! {
         configs: BTreeMap<String, String>,
     }
 
-    struct ListedTopic(topic: TopicSummary, sizes: &BTreeMap<TopicId, u64>, is_complete: bool) {
+    struct ListedTopic(topic: TopicSummary, deletion: Option<Deletion>, sizes: &BTreeMap<TopicId, u64>, is_complete: bool) {
         name: String = topic.name,
         id: u32 = topic.id.0,
         partitions: u32 = topic.partitions,
@@ -57,6 +59,16 @@ results! {
         disk_bytes: u64 = sizes.get(&topic.id).copied().unwrap_or(0),
         /// False if a broker did not respond, or if the user may not see sizes.
         disk_bytes_complete: bool = is_complete,
+        /// Absent for a live topic.
+        #[serde(flatten)]
+        deletion: Option<Deletion>,
+    }
+
+    struct Deletion(topic: &DeletedTopicSummary) {
+        /// Time of the deletion, in ms since 1970.
+        deleted_at_ms: i64 = topic.deleted_at_ms,
+        /// End of the grace period, in ms since 1970.
+        expires_at_ms: i64 = topic.expires_at_ms,
     }
 
     struct TopicDescription(info: &TopicInfo, places: Vec<Partition>) {
@@ -79,6 +91,8 @@ results! {
         log_start: Option<u64> = bounds.as_ref().ok().map(|bounds| bounds.log_start.0),
         /// The high watermark.
         committed_end: Option<u64> = bounds.as_ref().ok().map(|bounds| bounds.committed_end.0),
+        /// The number of offsets between the two, without those that a restore or a recovery has skipped.
+        offset_count: Option<u64> = bounds.as_ref().ok().map(|bounds| bounds.count_before(bounds.committed_end)),
         /// The reason why the offsets are null.
         problem: Option<String> = bounds.err(),
     }
@@ -106,14 +120,29 @@ impl From<&TopicInfo> for Topic {
 
 input! {
     /// List all topics, with their disk usage across all replicas.
-    pub struct ListTopics {}
+    pub struct ListTopics {
+        /// List the deleted topics that can still be undeleted, instead of the live ones.
+        #[arg(long)]
+        #[serde(default)]
+        pub deleted: bool,
+    }
 }
 
 impl Operation for ListTopics {
     type Output = Vec<ListedTopic>;
 
     fn run(&self, session: &Session) -> Result<Self::Output> {
-        let topics = session.admin.list_topics()?;
+        let mut topics = Vec::new();
+        if self.deleted {
+            for deleted in session.admin.list_deleted_topics()? {
+                let deletion = Deletion::of(&deleted);
+                let DeletedTopicSummary { id, name, partitions, replicas, .. } = deleted;
+                topics.push((TopicSummary { id, name, partitions, replicas }, Some(deletion)));
+            }
+            topics.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+        } else {
+            topics.extend(session.admin.list_topics()?.into_iter().map(|topic| (topic, None)));
+        }
 
         let mut sizes = BTreeMap::<TopicId, u64>::new();
         let mut is_complete = false;
@@ -130,7 +159,8 @@ impl Operation for ListTopics {
             Err(Error::Cluster(error)) if error.code() == Some(ErrorCode::AccessDenied) => {}
             Err(error) => session.warn(format!("the sizes are unknown: {error}")),
         }
-        Ok(topics.into_iter().map(|topic| ListedTopic::of(topic, &sizes, is_complete)).collect())
+        let listed = |(topic, deletion)| ListedTopic::of(topic, deletion, &sizes, is_complete);
+        Ok(topics.into_iter().map(listed).collect())
     }
 }
 

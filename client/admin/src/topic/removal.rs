@@ -1,22 +1,17 @@
-//! Deletes the oldest records of a topic, or the whole topic, and protects a topic against deletion.
+//! Deletes the oldest records of a topic, and protects a topic against deletion.
 
 use std::time::Duration;
 
-use corelog::bucket::BucketState;
 use corelog::{CleanupPolicy, Offset, PartitionOffsets, Position, TopicInfo};
 
 use super::{OffsetLookup, Topic};
-use crate::bucket::TakePoint;
 use crate::place::Place;
-use crate::units::{Span, counted};
-use crate::{Change, Deleted, ErrorKind, Operation, Preview, Result, Session, input, results};
+use crate::units::counted;
+use crate::{Change, ErrorKind, Operation, Preview, Result, Session, input, results};
 
 /// Minimum time allowed for counting records. The count queries the partitions one by one, so it needs more time than a
 /// single request.
 const COUNT_TIME_MIN: Duration = Duration::from_secs(5);
-/// Maximum time that a topic deletion waits for its restore point. The wait is limited because the deletion may be
-/// needed to free a full disk while the bucket is unavailable.
-const POINT_TIME_MAX: Duration = Duration::from_secs(20);
 
 input! {
     /// Delete the oldest records of a topic. The other records keep their offsets.
@@ -80,10 +75,7 @@ impl Operation for TrimTopic {
 impl Change for TrimTopic {
     fn preview(&self, session: &Session) -> Result<Preview> {
         let plan = self.plan(session)?;
-        let count = plan
-            .iter()
-            .map(|(_, offsets)| offsets.found.0.saturating_sub(offsets.log_start.0))
-            .sum();
+        let count = plan.iter().map(|(_, offsets)| offsets.count_before(offsets.found)).sum();
         let partitions = counted(plan.len() as u64, "partition");
         let text = format!(
             "Deletes {} in {partitions} of topic {}.",
@@ -147,76 +139,6 @@ impl Change for UnprotectTopic {
     }
 }
 
-input! {
-    /// Delete a topic and its records. With tiered storage, take a restore point first, or warn if that fails.
-    pub struct DeleteTopic {
-        /// Name of the topic.
-        pub topic: String,
-    }
-}
-
-impl Operation for DeleteTopic {
-    type Output = Deleted;
-
-    fn run(&self, session: &Session) -> Result<Self::Output> {
-        let point = self.take_point(session);
-        session.admin.delete_topic(&self.topic)?;
-
-        match point {
-            Ok(None) => {}
-            Ok(Some(number)) => session.show_progress(&format!("restore point {number} has the topic")),
-            Err(error) => session.warn(format!(
-                "no restore point was taken first, so a restore may lack the topic's latest records: {error}"
-            )),
-        }
-        Ok(Deleted::of(&self.topic))
-    }
-}
-
-impl DeleteTopic {
-    /// Returns the restore point's number, or `None` if the cluster has no bucket.
-    fn take_point(&self, session: &Session) -> Result<Option<u64>> {
-        if session.admin.bucket()?.state == BucketState::None {
-            return Ok(None);
-        }
-        // Do not take a restore point for a mistyped name.
-        session.admin.describe_topic(&self.topic)?;
-
-        let ms = POINT_TIME_MAX.min(session.time_left() / 2).as_millis() as u64;
-        Ok(Some(TakePoint { wait: Some(Span { ms }) }.run(session)?.number))
-    }
-}
-
-impl Change for DeleteTopic {
-    fn preview(&self, session: &Session) -> Result<Preview> {
-        let topic = &self.topic;
-        let info = session.admin.describe_topic(topic)?;
-        if Topic::from(&info).protected {
-            return Err(ErrorKind::Refused.error(
-                format!("topic {topic} is protected against deletion"),
-                format!("remove the protection with `corelog topic unprotect {topic}`"),
-            ));
-        }
-
-        let (count, records) = count_records(session, &info, Position::End);
-        let partitions = counted(info.settings.partitions.into(), "partition");
-        let queues = match session.admin.list_queues(topic) {
-            Ok(queues) if !queues.is_empty() => {
-                format!("all its queues with their jobs, such as {}", queues.join(", "))
-            }
-            _ => "any queues on it".into(),
-        };
-
-        Ok(Preview::of_topic(topic)
-            .loss(
-                count,
-                "records",
-                format!("Deletes topic {topic} with {records} in {partitions}."),
-            )
-            .note(format!("Deletes the offsets of all groups in it, and {queues}.")))
-    }
-}
-
 /// Counts the records before a position, and returns the count as a number and as text. The number is `None` if a
 /// leader does not respond.
 pub(super) fn count_records(
@@ -229,7 +151,7 @@ pub(super) fn count_records(
         (0..).zip(&info.places).map(|(number, place)| lookup.ask(number, place, before)).collect();
     let count_of = |offsets: &PartitionOffsets| {
         let end = if before == Position::End { offsets.committed_end } else { offsets.found };
-        end.0.saturating_sub(offsets.log_start.0)
+        offsets.count_before(end)
     };
     let count = all.iter().flatten().map(count_of).sum();
 

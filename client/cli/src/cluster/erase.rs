@@ -6,8 +6,8 @@ use corelog::bucket::BucketState;
 use corelog::cluster::Operation;
 use corelog::{BrokerId, LaneId};
 use corelog_admin::cluster::previews::erasure;
-use corelog_admin::topic::DeleteTopic;
-use corelog_admin::units::millis;
+use corelog_admin::topic::{DeleteTopic, DeletionTarget};
+use corelog_admin::units::{self, millis};
 use corelog_admin::{Change, Preview};
 use serde_json::json;
 
@@ -19,24 +19,35 @@ use crate::operation::{Guarded, Runner, Yes, print_preview};
 /// Maximum time that an erasure may go without progress. At any sensible rate, the largest segment is rewritten within
 /// this time.
 const PATIENCE: Duration = Duration::from_secs(600);
+/// The first cluster version in which deleted topics have a grace period. Older brokers cannot list them.
+const GRACE_PERIOD_VERSION: u16 = 5;
 const CONTINUE: &str = "the erasure continues automatically once all replicas are running and no cleaner is \
     paused; `corelog cluster status --all` shows it";
 
-/// Deletes a topic, and erases its lanes.
-pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTopic>) -> Result<()> {
-    let topic = &delete.topic;
+/// Purges a live or deleted topic, and erases its lanes.
+pub fn delete(
+    Runner { context, output }: Runner<'_>,
+    options: &Guarded<DeleteTopic>,
+) -> Result<()> {
+    let topic = &options.topic;
+    let delete = DeleteTopic { topic: topic.clone(), purge: true, id: options.id };
     let session = context.session()?;
     let admin = &session.admin;
     let mut cluster = Cluster { output, admin };
-    let info =
-        admin.describe_topic(topic).map_err(of_topic(topic)).map_err(|failure| {
-            match failure.exit {
-                Exit::NotFound => failure
-                    .fix("if it is already deleted, erase its bytes with `corelog cluster erase`"),
-                _ => failure,
+    let failure = |error| Failure::of_operation(error, of_topic(topic));
+
+    let target =
+        delete.target(&session).map_err(failure).map_err(|failure| match failure.exit {
+            Exit::NotFound => {
+                failure.fix("if it is already purged, erase its bytes with `corelog cluster erase`")
             }
+            _ => failure,
         })?;
-    let mut lanes: Vec<LaneId> = info.places.iter().map(|place| place.lane).collect();
+    let mut lanes: Vec<LaneId> = match target {
+        DeletionTarget::Live(info) => info.places.iter().map(|place| place.lane).collect(),
+        // A deleted topic cannot be described. Erasing a lane that never had the topic does no harm.
+        DeletionTarget::Deleted(_) => admin.cluster()?.lanes.iter().map(|lane| lane.lane).collect(),
+    };
     lanes.sort();
     lanes.dedup();
 
@@ -47,15 +58,16 @@ pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTop
     cluster.admin.check(&erase)?;
 
     let preview = || Ok(erasure(delete.preview(&session)?, &admin.cluster()?, &lanes));
-    let failure = |error| Failure::of_operation(error, of_topic(topic));
-    if delete.dry_run {
+    if options.dry_run {
         return print_preview(cluster.output, preview().map_err(failure)?);
     }
-    delete.yes.consent().check(preview).map_err(failure)?;
+    options.yes.consent().check(preview).map_err(failure)?;
 
-    admin.delete_topic(topic).map_err(of_topic(topic))?;
+    let result = corelog_admin::Operation::run(&delete, &session);
+    session.take_warnings().into_iter().for_each(|warning| cluster.output.warn(warning));
+    result.map_err(failure)?;
     cluster.output.progress().say(format!(
-        "deleted topic {topic}; if this command is interrupted, run `corelog cluster erase \
+        "purged topic {topic}; if this command is interrupted, run `corelog cluster erase \
          --lanes {}`",
         numbers.join(",")
     ));
@@ -63,7 +75,8 @@ pub fn delete(Runner { context, output }: Runner<'_>, delete: &Guarded<DeleteTop
 }
 
 impl Cluster<'_> {
-    /// Erases deleted topics from these lanes, or from all if none is named.
+    /// Erases purged topics from these lanes. If no lane is named, first purges all deleted topics, and then erases all
+    /// lanes.
     pub fn erase_lanes(
         &mut self,
         mut lanes: Vec<LaneId>,
@@ -74,10 +87,25 @@ impl Cluster<'_> {
         lanes.dedup();
         let done = match lanes.is_empty() {
             true => "erased all deleted topics from all replicas".into(),
-            false => format!("erased all deleted topics from {}", listed("lane", &lanes)),
+            false => format!("erased all purged topics from {}", listed("lane", &lanes)),
         };
         let status = self.admin.cluster()?;
-        let preview = erasure(Preview::default(), &status, &lanes);
+        let deleted = match status.cluster_version >= GRACE_PERIOD_VERSION {
+            true => self.admin.list_deleted_topics()?,
+            false => Vec::new(),
+        };
+        let names = units::listed("topic", deleted.iter().map(|topic| &topic.name));
+        let mut preview = Preview::default();
+        let mut purged = Vec::new();
+        if !deleted.is_empty() && lanes.is_empty() {
+            let loss =
+                format!("Purges the deleted {names}, which can then no longer be undeleted.");
+            preview = preview.loss(deleted.len() as u64, "topics", loss);
+            purged.extend(deleted.iter().map(|topic| topic.id));
+        } else if !deleted.is_empty() {
+            self.output.warn(format!("the grace period of the deleted {names} continues: leave out --lanes to erase those too"));
+        }
+        let preview = erasure(preview, &status, &lanes);
 
         // Lanes that are already being erased keep their progress when the erasure is requested again.
         let erase = Operation::Erase { lanes };
@@ -86,6 +114,7 @@ impl Cluster<'_> {
             return print_preview(self.output, preview);
         }
         yes.consent().check(|| Ok(preview))?;
+        self.admin.purge_deleted_topics(&purged)?;
 
         if how.no_wait {
             self.warn_of_read_only_bucket();

@@ -1,10 +1,9 @@
 //! Formats records as text or JSON.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corelog::{FetchedBatch, FetchedRecord};
+use corelog_admin::units::time;
 use serde_json::{Value, json};
 
 use crate::arguments::{Consume, Field, Format};
@@ -95,17 +94,6 @@ pub fn insert(object: &mut Value, name: &str, bytes: Option<&[u8]>) {
             let text = BASE64_STANDARD.encode(bytes.unwrap_or_default());
             object[format!("{name}_base64")] = json!(text);
         }
-    }
-}
-
-/// Formats a timestamp: `2026-01-31T12:00:00.000Z`; before 1970, as milliseconds.
-fn time(ms: i64) -> String {
-    let at =
-        u64::try_from(ms).ok().and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms)));
-    // The format only goes up to the year 9999.
-    match at.filter(|_| ms < 253_402_300_800_000) {
-        Some(at) => humantime::format_rfc3339_millis(at).to_string(),
-        None => ms.to_string(),
     }
 }
 

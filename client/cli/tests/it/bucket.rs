@@ -170,21 +170,3 @@ fn topics_are_listed_by_their_bytes_in_the_bucket() {
         json!([{ "topic": "large", "bytes": bytes / 3 * 2 }, { "topic": "small", "bytes": bytes / 3 }])
     );
 }
-
-#[test]
-fn deletion_of_a_topic_takes_a_point_first_or_warns() {
-    let Some(broker) = Single::start() else { return };
-    broker.json(&format!("{} --yes", broker.attach_command()));
-    broker.json("bucket checkpoint");
-    broker.json("topic create saved");
-    broker.client.producer().send(&Record::to("saved").value("last")).unwrap().wait().unwrap();
-
-    assert_eq!(packs(&broker.bucket_path()).len(), 0);
-    broker.json("topic delete saved --yes");
-    assert_eq!(packs(&broker.bucket_path()).len(), 1);
-
-    broker.json("topic create unsaved");
-    broker.json("bucket detach --yes");
-    let printed = broker.run("topic delete unsaved --yes").stderr;
-    assert!(printed.contains("no restore point was taken"), "{printed}");
-}

@@ -85,7 +85,7 @@ fn commits_behind_a_slow_rewrite_are_blamed_on_cleaning() {
             scene.produce_to("scrap", 200_000);
             scene.produce(100);
         }
-        scene.client.admin().delete_topic("scrap").expect("deleted");
+        scene.client.admin().delete_and_purge_topic("scrap").expect("deleted");
         produce_with(
             scene,
             Delays { read: STALL, ..Delays::default() },

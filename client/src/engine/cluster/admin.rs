@@ -200,7 +200,8 @@ impl Context {
         }
         let numbers = 0..self.topics[topic].partition_count;
         let partitions = numbers.filter_map(|number| self.topics.partition(topic, number));
-        AdminReply::Layout(partitions.map(|partition| (partition.id, partition.lane)).collect())
+        let layout = partitions.map(|partition| (partition.id, partition.lane)).collect();
+        AdminReply::Layout(layout, self.topics[topic].name_tag)
     }
 
     /// Queues the requests that waited for this topic's metadata.

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
-use corelog_protocol::ids::{ClusterId, Epoch, LaneId, PartitionId, TopicId};
+use corelog_protocol::ids::{ClusterId, Epoch, LaneId, NameTag, PartitionId, TopicId};
 use corelog_protocol::message::{PartitionPlace, ReplicaPlace, TopicInfo, check_topic_name};
 use corelog_protocol::random::Random;
 
@@ -27,6 +27,9 @@ pub(crate) struct Topic {
     pub name: Arc<str>,
     /// Id of the newest topic with this name. None until a broker has described the topic.
     id: Option<TopicId>,
+    /// See [`TopicInfo::generation`].
+    generation: u32,
+    pub name_tag: NameTag,
     /// Whether the topic exists, according to the last conclusive reply.
     pub is_known: bool,
     /// Current number of partitions.
@@ -156,6 +159,8 @@ impl Topic {
         Self {
             name,
             id: None,
+            generation: 0,
+            name_tag: NameTag::UNSTATED,
             is_known: false,
             partition_count: 0,
             is_compacted: false,
@@ -174,10 +179,10 @@ impl Topic {
         !self.refresh.is_active && now.since(self.described_at) >= nanos_max
     }
 
-    /// Whether the known metadata is newer than this description. The two can be compared because topic ids and
+    /// Whether the known metadata is newer than this description. The two can be compared because generations and
     /// partition counts only ever grow.
     pub(crate) fn is_newer_than(&self, info: &TopicInfo) -> bool {
-        (Some(info.id), info.places.len() as u32) < (self.id, self.partition_count)
+        (info.generation, info.places.len() as u32) < (self.generation, self.partition_count)
     }
 
     /// Starts applying a description, and returns whether the topic has been recreated. `is_alone` is true if there is
@@ -189,6 +194,8 @@ impl Topic {
         is_alone: bool,
     ) -> bool {
         let former = self.id.replace(info.id);
+        self.generation = info.generation;
+        self.name_tag = info.name_tag;
         self.partition_count = info.places.len() as u32;
         self.is_compacted = info.settings.cleanup.policy.compacts();
         self.described_at = now;

@@ -36,7 +36,7 @@ impl Position {
         match self {
             Self::Beginning => answer.log_start,
             Self::End => end,
-            Self::Offset(offset) => offset,
+            Self::Offset(offset) => answer.jumps.resume_at(offset, answer.log_start),
             Self::Time(_) | Self::AppendTime(_) | Self::HighestTimestamp => {
                 answer.offset_at.unwrap_or(end)
             }
@@ -66,6 +66,8 @@ pub(crate) struct Assignment {
     /// Whether a broker has confirmed that `next_offset` is a valid offset in this partition. An offset given by the
     /// user may not exist.
     pub offset_confirmed: bool,
+    /// If `next_offset` is below the log start offset, how many of the offsets between them are an offset jump.
+    pub missed_jump_offsets: u64,
     /// Whether the last fetch ended with a small batch and the broker has more records.
     pub has_small_backlog: bool,
     /// Connection of the last fetch or offset query.
@@ -145,6 +147,7 @@ impl Assignment {
             progress: Progress::new(),
             next_offset: Offset(0),
             offset_confirmed: false,
+            missed_jump_offsets: 0,
             has_small_backlog: false,
             known_end: None,
             connection: None,
@@ -254,6 +257,11 @@ impl Consumers {
         let at = self.assignments.get(&id)?;
         let next = at.state().has_offset().then_some(at.next_offset);
         at.buffer.first_offset().or(next)
+    }
+
+    /// See [`Assignment::missed_jump_offsets`].
+    pub(crate) fn missed_jump_offsets(&self, id: AssignmentId) -> u64 {
+        self.assignments.get(&id).map_or(0, |at| at.missed_jump_offsets)
     }
 
     pub(crate) fn isolation(&self, id: AssignmentId) -> Option<Isolation> {

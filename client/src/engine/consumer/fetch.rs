@@ -470,6 +470,8 @@ impl Consumers {
         let at = self.assignments.get_mut(&id)?;
         let log_start = fetched.log_start;
         let offset = at.next_offset;
+        at.missed_jump_offsets =
+            fetched.corrupt.as_ref().map_or(0, |jump| jump.end.0 - jump.start.0);
         let target = match policy {
             OutOfRange::Error => {
                 return Some(Error::OffsetOutOfRange { offset, log_start, committed_end });

@@ -227,12 +227,15 @@ fn read_answer(
                 (at.offset_in(&answer, Isolation::ReadUncommitted), answer.timestamp);
             let (log_start, committed_end) = (answer.log_start, answer.committed_end);
             let age = answer.age_ms.map(Duration::from_millis);
-            let counted_from = match at {
-                Position::Offset(_) => answer.offset_at.unwrap_or(committed_end),
-                _ => found,
+            let backlog = match at {
+                Position::Offset(_) => {
+                    answer.offset_at.map_or(0, |from| committed_end.0.saturating_sub(from.0))
+                }
+                _ => answer.jumps.count(found..committed_end),
             };
             AdminReply::Offsets(PartitionOffsets {
-                backlog: committed_end.0.saturating_sub(counted_from.0),
+                backlog,
+                jumps: answer.jumps,
                 log_start,
                 committed_end,
                 stable_end: answer.stable_end,

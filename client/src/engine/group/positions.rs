@@ -58,7 +58,9 @@ impl<T> Member<'_, T> {
         // After a backward seek, the group has already read some of the deleted records.
         let first_unread = owned.highest_commit().map_or(offset, |committed| committed.max(offset));
         let error = if first_unread < log_start {
-            owned.lost = owned.lost.saturating_add(log_start.0 - first_unread.0);
+            let jump_offsets = self.consumers.missed_jump_offsets(reader);
+            let records = (log_start.0 - first_unread.0).saturating_sub(jump_offsets);
+            owned.lost = owned.lost.saturating_add(records);
             // Commit the log start offset even in manual mode. The records below it are gone and can never be
             // processed, and without the commit the partition's next owner would count the same loss again.
             self.want(reader, CommittedOffset { offset: log_start, ..CommittedOffset::default() });

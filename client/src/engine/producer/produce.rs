@@ -525,6 +525,7 @@ impl<T> Producer<T> {
             check_delays: cx.topics[partition.topic].has_delays,
             sent_before: batch.outcome_unknown,
             former: batch.earlier.named(),
+            name_tag: cx.topics[partition.topic].name_tag,
         };
         let is_query = queue.must_query(&batch);
         let frame_bytes =

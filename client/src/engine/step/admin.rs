@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{LaneId, Offset, PartitionId};
+use corelog_protocol::ids::{LaneId, NameTag, Offset, PartitionId};
+use corelog_protocol::jumps::Jumps;
 use corelog_protocol::message::{
     AdminAnswer, AdminCall, Call, GROUPS_TOPIC, GroupReply, GroupRequest, QueueReply, QueueRequest,
     TopicAlter, TopicDelete, TopicDescribe, TopicSummary, TransactionMessage, TransactionReply,
@@ -60,8 +61,8 @@ pub enum AdminReply {
     Queue(QueueReply),
     /// The reply to a transaction request.
     Transaction(TransactionReply),
-    /// Id and lane of each partition of a topic, indexed by partition number.
-    Layout(Vec<(PartitionId, LaneId)>),
+    /// Id and lane of each partition of a topic, indexed by partition number, and the topic's name tag.
+    Layout(Vec<(PartitionId, LaneId)>, NameTag),
     /// A group member's commit or leave has completed, or a queue worker's ack has completed.
     Done,
 }
@@ -89,6 +90,16 @@ pub struct PartitionOffsets {
     /// The timestamp of the record that was found, in ms since the Unix epoch. Set only for a position given as a
     /// timestamp, and only if there is a readable record.
     pub timestamp_ms: Option<i64>,
+    /// The offsets that restores and recoveries have skipped. Use it to count records between two offsets.
+    pub jumps: Jumps,
+}
+
+impl PartitionOffsets {
+    /// Counts the offsets from the log start offset up to `end`, without those in offset jumps.
+    #[must_use]
+    pub fn count_before(&self, end: Offset) -> u64 {
+        self.jumps.count(self.log_start..end)
+    }
 }
 
 impl AdminRequest {

@@ -73,6 +73,7 @@ fn consumer_resolves_the_beginning_and_fetches_ahead_in_order() {
 pub fn offsets(id: u32, log_start: u64, end: u64) -> OffsetsReply {
     OffsetsReply {
         partitions: vec![OffsetsAnswer {
+            jumps: Default::default(),
             partition: PartitionId(id),
             error: None,
             log_start: Offset(log_start),
@@ -593,6 +594,7 @@ fn topic_recreated_after_an_offset_reset_is_read_from_its_beginning() {
     scene.refuse_partition(&fetch, 0, ErrorCode::UnknownPartition);
     let mut recreated = topic("t", &[0]);
     (recreated.id, recreated.places[0].partition) = (crate::TopicId(2), PartitionId(200));
+    recreated.generation = 2;
     let describe = only(scene.requests());
     scene.answer(&describe, &TopicDescribeReply { topic: recreated });
 

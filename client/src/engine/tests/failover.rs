@@ -366,7 +366,7 @@ fn change_after_an_idle_time_moves_to_another_broker_when_the_first_is_silent() 
     let mut cluster = started();
     cluster.run(2_000);
     cluster.broker(1).is_silent = true;
-    cluster.scene.ask(AdminRequest::call(TopicDelete { name: "t".into(), timeout_ms: 0 }));
+    cluster.scene.ask(AdminRequest::call(TopicDelete::of("t")));
     cluster.run(1_500);
     let deleted = AdminAnswer::TopicDelete(TopicDeleteReply { id: crate::TopicId(1) });
     assert_eq!(cluster.scene.reports(), [Report::Answered(Ok(AdminReply::Call(deleted)))]);

@@ -124,6 +124,7 @@ fn honest(request: &ClientRequest, random: &mut Random) -> Vec<u8> {
             let answers = Offsets::decode(&request.control).unwrap().partitions.into_iter();
             let partitions = answers
                 .map(|one| OffsetsAnswer {
+                    jumps: Default::default(),
                     partition: one.partition,
                     error: None,
                     log_start: Offset(0),

@@ -7,7 +7,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::ids::*;
+use corelog_protocol::ids::{NameTag, *};
 use corelog_protocol::message::*;
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
 use corelog_protocol::produce::{Produce, ProduceAck};
@@ -439,6 +439,9 @@ pub fn topic(name: &str, shards: &[u16]) -> TopicInfo {
     };
     TopicInfo {
         has_bucket: false,
+        generation: 1,
+        name_tag: NameTag::UNSTATED,
+        delete_grace_ms: 0,
         id: TopicId(1),
         name: name.into(),
         configs: Vec::new(),

@@ -1,7 +1,7 @@
 //! Consuming partitions with transactions: markers, aborted batches, and the last stable offset.
 
 use corelog_protocol::batch::{BatchBuilder, NewRecord, TransactionOutcome};
-use corelog_protocol::ids::{PartitionId, ProducerId};
+use corelog_protocol::ids::{NameTag, PartitionId, ProducerId};
 use corelog_protocol::message::{AbortedRange, Encoder, FetchReply, FetchedPartition};
 
 use super::consuming::{error, offsets, reading, take, values};
@@ -102,7 +102,11 @@ fn end_is_the_last_stable_offset() {
 fn write_that_is_repeated_after_a_refusal_says_that_it_was_sent_before() {
     use corelog_protocol::message::{TransactionBatch, TransactionMessage, TransactionWrite};
     let mut scene = Scene::with_topic(config(), &[0]);
-    let batches = vec![TransactionBatch { partition: PartitionId(100), bytes: Some(vec![0; 64]) }];
+    let batches = vec![TransactionBatch {
+        partition: PartitionId(100),
+        bytes: Some(vec![0; 64]),
+        name_tag: NameTag::UNSTATED,
+    }];
     let write = TransactionWrite { producer: ProducerId(1), batches, ..Default::default() };
     let request = Box::new(TransactionMessage::Write(write));
     scene.ask(AdminRequest::Transaction { topic: "t".into(), partition: 0, request });

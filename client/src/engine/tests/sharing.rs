@@ -136,6 +136,7 @@ fn recreated(out_of_range: OutOfRange, is_reached: bool) -> (Scene, ConsumerId) 
     assert_eq!(describe.header.kind, FrameKind::TopicDescribe);
     let mut info = topic("t", &[0]);
     (info.id, info.places[0].partition) = (TopicId(2), PartitionId(200));
+    info.generation = 2;
     scene.answer(&describe, &TopicDescribeReply { topic: info });
     (scene, consumer)
 }

@@ -114,7 +114,7 @@ fn dead_connection_is_noticed_at_level_none_and_in_a_long_poll() {
 fn change_after_an_idle_time_is_not_lost_in_a_dead_connection() {
     let mut scene = scene();
     scene.sleep(60_000);
-    let delete = AdminRequest::call(TopicDelete { name: "t".into(), timeout_ms: 0 });
+    let delete = AdminRequest::call(TopicDelete::of("t"));
     scene.engine.request(scene.now, delete, Monotonic(u64::MAX), &mut scene.effects);
     scene.apply_effects();
     assert_eq!(replace(&mut scene, FrameKind::TopicDelete).len(), 1);

@@ -103,7 +103,7 @@ impl Pair {
 
     fn describe(&self, by: BrokerId) -> TopicInfo {
         let mut info = topic("t", &vec![0; self.partitions]);
-        info.id = TopicId(self.id);
+        (info.id, info.generation) = (TopicId(self.id), self.id);
         info.places.iter_mut().for_each(|place| place.broker = BrokerId(1));
         info.brokers = Brokers { me: by, places: vec![broker_place(1, ""), broker_place(2, "")] };
         info

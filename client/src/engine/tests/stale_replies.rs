@@ -130,6 +130,7 @@ fn batch_of_a_deleted_topic_does_not_set_the_position_in_its_successor() {
     scene.refuse_partition(&fetch, 0, ErrorCode::UnknownPartition);
     let mut recreated = topic("t", &[0]);
     (recreated.id, recreated.places[0].partition) = (TopicId(2), PartitionId(200));
+    recreated.generation = 2;
     let [describe] = scene.requests().try_into().unwrap();
     scene.answer(&describe, &TopicDescribeReply { topic: recreated });
     let [lookup] = scene.requests().try_into().unwrap();

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use corelog_protocol::batch::{BatchBuilder, PushError, RECORDS_PER_BATCH_MAX, SEQUENCE_MAX};
 use corelog_protocol::compression::Codec;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{NameTag, PartitionId};
 use corelog_protocol::message::{
     GROUP_PAGE_MAX, QUEUE_RECORDS_MAX, TRANSACTION_PAGE_MAX, TransactionBatch, TransactionWrite,
 };
@@ -76,7 +76,8 @@ impl Framer {
         let mut codec = Codec::default();
         let mut batches = Vec::new();
         for (partition, records) in std::mem::take(&mut parts.records) {
-            batches.push(self.build_batches(partition, records, limits, &mut codec)?);
+            let name_tag = parts.name_tags.get(&partition).copied().unwrap_or_default();
+            batches.push(self.build_batches(partition, name_tag, records, limits, &mut codec)?);
         }
         let mut writes = Vec::new();
         while !parts.is_empty() || !batches.is_empty() {
@@ -113,6 +114,7 @@ impl Framer {
     fn build_batches(
         &mut self,
         partition: PartitionId,
+        name_tag: NameTag,
         mut records: VecDeque<OwnedRecord>,
         limits: Limits,
         codec: &mut Codec,
@@ -131,7 +133,7 @@ impl Framer {
             if bytes.len() > bytes_max {
                 return Err(Error::RecordTooLarge { bytes: bytes.len(), bytes_max });
             }
-            batches.push_back(TransactionBatch { partition, bytes: Some(bytes) });
+            batches.push_back(TransactionBatch { partition, bytes: Some(bytes), name_tag });
         }
         Ok(batches)
     }

@@ -45,7 +45,7 @@ impl<D: Driver> GroupOffsets<D> {
     /// Adds the offsets to the lane of the group's coordinator partition.
     pub async fn add_to(&mut self, lanes: &mut Lanes, requests: &Requests<D>) -> Result<(), Error> {
         let home = group_home(self.claim.group());
-        let (_, lane) = requests.layout(GROUPS_TOPIC, home).await?[home as usize];
+        let (_, lane) = requests.layout(GROUPS_TOPIC, home).await?.0[home as usize];
         let check = self.membership.act(|member| {
             member.prune_claim(&mut self.claim);
             member.check_claim(&self.claim)

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use corelog_protocol::batch::{BatchBuilder, Delays, NewRecord, PushError, record_bytes_max};
-use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::ids::{LaneId, NameTag, PartitionId};
 use corelog_protocol::message::{TransactionAcceptance, TransactionOffset};
 
 use super::requests::{Requests, Route};
@@ -37,6 +37,8 @@ pub(super) struct OwnedRecord {
 pub(super) struct LaneParts {
     pub route: Route,
     pub records: BTreeMap<PartitionId, VecDeque<OwnedRecord>>,
+    /// The name tag for each partition in `records`.
+    pub name_tags: BTreeMap<PartitionId, NameTag>,
     pub acceptances: Vec<TransactionAcceptance>,
     pub offsets: Vec<TransactionOffset>,
 }
@@ -108,7 +110,7 @@ impl<D: Driver> Parts<D> {
         let mut lanes = Lanes::default();
         for job in &self.jobs[self.jobs_taken..] {
             let ((topic, queue), receipt) = (job.topic_and_queue(), job.receipt());
-            let layout = requests.layout(topic, receipt.partition).await?;
+            let (layout, _) = requests.layout(topic, receipt.partition).await?;
             let (partition, lane) = layout[receipt.partition as usize];
             let (queue, lease, offset) = (queue.to_owned(), receipt.lease, receipt.offset);
             let acceptance = TransactionAcceptance { partition, queue, lease, offset };
@@ -118,22 +120,23 @@ impl<D: Driver> Parts<D> {
         let mut topics = Vec::new();
         for (topic, records) in std::mem::take(&mut self.records) {
             let highest = records.iter().filter_map(|record| record.partition).max();
-            let layout = requests.layout(&topic, highest.unwrap_or(0)).await?;
+            let (layout, name_tag) = requests.layout(&topic, highest.unwrap_or(0)).await?;
             // Handle the records with a fixed partition first, because they determine the lanes. Keyless records are
             // handled below.
             for number in records.iter().filter_map(|record| record.fixed_partition(layout.len())) {
                 let (_, lane) = layout[number as usize];
                 lanes.parts_in(lane, &topic, number);
             }
-            topics.push((topic, layout, records));
+            topics.push((topic, layout, name_tag, records));
         }
-        for (topic, layout, records) in topics {
+        for (topic, layout, name_tag, records) in topics {
             let free_choice = lanes.choose_partition(&layout, keyless, requests.driver().random());
             for record in records {
                 let number = record.fixed_partition(layout.len()).unwrap_or(free_choice);
                 let (partition, lane) = layout[number as usize];
                 let parts = lanes.parts_in(lane, &topic, number);
                 parts.records.entry(partition).or_default().push_back(record);
+                parts.name_tags.insert(partition, name_tag);
             }
         }
         Ok(lanes)
@@ -176,6 +179,7 @@ impl Lanes {
         self.0.entry(lane).or_insert_with(|| LaneParts {
             route: Route { topic: topic.into(), partition },
             records: BTreeMap::new(),
+            name_tags: BTreeMap::new(),
             acceptances: Vec::new(),
             offsets: Vec::new(),
         })

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use corelog_protocol::backoff::Backoff;
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
-use corelog_protocol::ids::{LaneId, PartitionId, ProducerId};
+use corelog_protocol::ids::{LaneId, NameTag, PartitionId, ProducerId};
 use corelog_protocol::message::{
     TRANSACTIONS_TOPIC, TransactionMessage, TransactionReply, transaction_home,
 };
@@ -174,15 +174,17 @@ impl<D: Driver> Requests<D> {
         }
     }
 
-    /// Returns the id and lane of every partition of a topic. The list includes this partition.
+    /// Returns the id and lane of every partition of a topic, and its name tag. The list includes this partition.
     pub async fn layout(
         &self,
         topic: &str,
         partition: u32,
-    ) -> Result<Vec<(PartitionId, LaneId)>, Error> {
+    ) -> Result<(Vec<(PartitionId, LaneId)>, NameTag), Error> {
         let build = |_| AdminRequest::Layout { topic: topic.into(), partition };
         match self.repeat(false, build).await.map_err(|failure| failure.error)? {
-            AdminReply::Layout(layout) if layout.len() > partition as usize => Ok(layout),
+            AdminReply::Layout(layout, tag) if layout.len() > partition as usize => {
+                Ok((layout, tag))
+            }
             _ => Err(WRONG_KIND),
         }
     }

@@ -62,7 +62,7 @@ impl<'a> Driver for &'a Script {
     ) -> impl Future<Output = Result<AdminReply, Error>> + use<'a> {
         ready(match request {
             AdminRequest::Layout { .. } => {
-                Ok(AdminReply::Layout(vec![(PartitionId(1), LaneId(1))]))
+                Ok(AdminReply::Layout(vec![(PartitionId(1), LaneId(1))], Default::default()))
             }
             AdminRequest::Sleep => {
                 let monotonic = self.now().monotonic.after(timeout.as_nanos() as u64);

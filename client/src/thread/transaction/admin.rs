@@ -128,7 +128,8 @@ impl AsyncAdmin {
         partition: u32,
         abort: ProducerId,
     ) -> Result<Vec<PartitionProducer>, Error> {
-        let layout = Requests::within(&self.inner, self.timeout).layout(topic, partition).await?;
+        let (layout, _) =
+            Requests::within(&self.inner, self.timeout).layout(topic, partition).await?;
         let request = TransactionProducers { partition: layout[partition as usize].0, abort };
         let route = Route { topic: topic.into(), partition };
         match self.ask_transaction(&route, TransactionMessage::Producers(request)).await? {

@@ -7,9 +7,9 @@ use super::{Planner, Workload};
 use crate::text::{bytes, count};
 
 const DAYS_PER_MONTH: f64 = 30.0;
-/// The defaults of `corelog bucket attach`: a restore point every five minutes, kept for two days.
+/// The defaults of `corelog bucket attach`: a restore point every five minutes, kept for seven days.
 const POINTS_PER_DAY: f64 = 288.0;
-const POINT_DAYS: f64 = 2.0;
+const POINT_DAYS: f64 = 7.0;
 /// Size of one upload. Each upload of 64 MiB writes four packs, one more pack for the remainder, a catalog and a root.
 const UPLOAD_BYTES: f64 = (64 << 20) as f64;
 const PUTS_PER_UPLOAD: f64 = 7.0;
@@ -44,7 +44,7 @@ impl Planner<'_> {
         // Only the leader uploads, so divide by the replication factor.
         let uploaded_daily = stored_daily / workload.replicas as f64;
         let bucket_bytes = (uploaded_daily * (retention_days + POINT_DAYS)) as u64;
-        let reason = "This broker's share: one copy for --retention-days, and two more days for old restore points.";
+        let reason = "This broker's share: one copy for --retention-days, and seven more days for old restore points.";
         document.number("bucket_bytes", bucket_bytes, reason);
 
         let daily_puts = uploaded_daily / UPLOAD_BYTES * PUTS_PER_UPLOAD

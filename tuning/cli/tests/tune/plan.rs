@@ -151,7 +151,7 @@ fn bucket_takes_the_retention_off_the_disk() {
     // This broker stores 800 GB a day, and leads a third of that.
     let sizing = &plan(&folder, &format!("{load} --local-days 1"))["sizing"];
     let gigabytes = |key: &str| sizing[key].as_u64().unwrap() / 1_000_000_000;
-    assert_eq!(gigabytes("bucket_bytes"), 8_565);
+    assert_eq!(gigabytes("bucket_bytes"), 9_903);
     assert!((1_606..1_800).contains(&gigabytes("disk_bytes_wanted")), "{sizing}");
     assert!(!folder.read("layout.toml").contains("retention of 30 days"));
     folder.fails("plan --host host.toml --local-days 1", "--retention-days");

@@ -88,8 +88,8 @@ impl Check<'_> {
         partitions.into_iter().try_for_each(require)
     }
 
-    /// Like [`Self::partitions`], but for handlers that ignore deleted partitions. A deleted partition must not cause
-    /// the request to fail.
+    /// Like [`Self::partitions`], but for offset commits, which a deleted partition must not cause to fail. During the
+    /// grace period the offset is still stored, so the topic's former name decides. Later it is ignored.
     pub fn partitions_unless_deleted(
         &mut self,
         operation: Operation,
@@ -97,7 +97,11 @@ impl Check<'_> {
     ) -> Verdict {
         for partition in partitions {
             match self.grants.require_partition(self.metadata, operation, partition) {
-                Err(DenyReason::UnknownPartition(_)) if self.metadata.is_deleted(partition) => {}
+                Err(DenyReason::UnknownPartition(_)) if self.metadata.is_deleted(partition) => {
+                    if let Some(topic) = self.metadata.stored_topic_of(partition) {
+                        self.rights.require_topic_by_id(operation, &topic.name)?;
+                    }
+                }
                 verdict => verdict?,
             }
         }

@@ -41,7 +41,7 @@ fn request_without_partitions_is_malformed() {
 #[test]
 fn internal_topic_and_impossible_names_are_refused_before_the_controller() {
     let code = |name: &str| {
-        let delete = TopicDelete { name: name.into(), timeout_ms: 0 };
+        let delete = TopicDelete::of(name);
         match Request::from(AdminRequest::call(delete)).validate() {
             Err(Invalid::Refused(refusal)) => Some(refusal.code),
             _ => None,

@@ -1,13 +1,15 @@
-//! Requests that list, describe, create, alter and delete topics.
+//! Requests that list, describe, create, alter, delete and undelete topics.
 
 use corelog_controller::topic::{AUDIT_TOPIC, is_valid_name};
 use corelog_controller::{ConfigEdit, ConfigError, TopicConfigs, TopicSettings};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation::{Alter, AlterConfigs, Delete, Describe};
+use corelog_protocol::access::ResourceKind;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
-    BESIDE_CONFIG, ConfigAction, ConfigChange, TOPIC_CONFIGS_MAX, TopicAlter, TopicChanges,
-    TopicCreate, TopicDelete, TopicDescribe, TopicList, is_state_topic,
+    BESIDE_CONFIG, ConfigAction, ConfigChange, DeletedTopicList, TOPIC_CONFIGS_MAX, TopicAlter,
+    TopicChanges, TopicCreate, TopicDelete, TopicDescribe, TopicList, TopicPurge, TopicUndelete,
+    is_state_topic,
 };
 use corelog_protocol::pool::POOL_CONFIG;
 
@@ -17,6 +19,9 @@ use crate::{ChangeDescription, Refusal, TopicEdit, TopicInLanes};
 
 const INVALID_NAME: Refusal =
     Refusal::new(ErrorCode::InvalidTopic, "a topic name has 1 to 249 characters of [a-zA-Z0-9._-]");
+
+/// The log line and the audit event of a purge name at most this many topics.
+const PURGE_NAMES_MAX: usize = 20;
 
 declare!(TopicList {
     // No permission is needed, because the handler filters the list.
@@ -140,7 +145,10 @@ declare!(TopicDelete {
     rights: |delete, check| check.topic(Delete, &delete.name),
     cost: |_| Cost::Request,
     validate: |delete| validate_changed_topic(&delete.name),
-    audit: |delete, _| Some(ChangeDescription::of_topic("delete topic", &delete.name)),
+    audit: |delete, _| {
+        let change = ChangeDescription::of_topic("delete topic", &delete.name);
+        Some(change.with_some("purge", delete.purge.then_some(true)))
+    },
     route: AdminRoute::Controller,
     freshness: |_, _| Freshness::ConfirmedUnlessAlone,
 });
@@ -157,6 +165,61 @@ declare!(TopicDeleteById {
     },
     route: AdminRoute::Controller,
     freshness: |_, _| Freshness::ConfirmedUnlessAlone,
+});
+
+declare!(DeletedTopicList {
+    // No permission is needed, because the handler filters the list.
+    rights: |_, _| Ok(()),
+    cost: |_| Cost::Request,
+    validate: |_| Ok(()),
+    audit: |_, _| None,
+    route: AdminRoute::View,
+    freshness: |_, _| Freshness::Confirmed,
+});
+
+declare!(TopicUndelete {
+    // ACL rules apply to names, so choosing the name decides who can read the records. That takes the same permission
+    // as changing the rules.
+    rights: |_, check| check.cluster(Alter),
+    cost: |_| Cost::Request,
+    validate: |undelete| is_valid_name(&undelete.name).then_some(()).ok_or(INVALID_NAME.into()),
+    audit: |undelete, view| {
+        let deleted = view.state().deleted_topics().get(undelete.id);
+        let change = ChangeDescription::of_topic("undelete topic", &undelete.name);
+        Some(
+            change
+                .with("topic_id", undelete.id)
+                .with_some("from", deleted.map(|deleted| &deleted.topic.name)),
+        )
+    },
+    route: AdminRoute::Controller,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
+});
+
+declare!(TopicPurge {
+    // Delete on the name is not enough, because the name may have passed to another tenant since the deletion.
+    rights: |purge, check| {
+        check.cluster(AlterConfigs)?;
+        purge.ids.iter().try_for_each(|&id| match check.metadata.deleted_topics().get(id) {
+            Some(deleted) => check.topic(Delete, &deleted.topic.name),
+            // This broker may not have seen the deletion yet.
+            None => check.every(Delete, ResourceKind::Topic),
+        })
+    },
+    cost: |_| Cost::Request,
+    validate: |_| Ok(()),
+    audit: |purge, view| {
+        let mut change =
+            ChangeDescription::of_cluster("purge deleted topics").with("count", purge.ids.len());
+        for &id in purge.ids.iter().take(PURGE_NAMES_MAX) {
+            let name = view.state().stored_topic(id).map_or("", |topic| &topic.name);
+            change = change.with("topics", format_args!("{name} (id {id})"));
+        }
+        Some(change)
+    },
+    route: AdminRoute::Controller,
+    freshness: |_, _| Freshness::ConfirmedUnlessAlone,
+    heap_bytes: |purge| size_of_val(&purge.ids[..]),
 });
 
 /// The configs of a new topic, as the metadata stores them.

@@ -153,6 +153,8 @@ pub struct ConsumerHeartbeatReply {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AssignedTopic {
     pub id: TopicId,
+    /// How often the topic was undeleted under another name. Its Kafka UUID depends on this.
+    pub renames: u8,
     pub name: String,
     /// The partition numbers, in ascending order.
     pub indexes: Vec<u32>,

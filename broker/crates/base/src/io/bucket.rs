@@ -24,7 +24,7 @@ pub enum BucketRequest {
     Create { name: Box<str>, content: Bytes },
     /// Reads a range of an object, or all of it.
     Get { name: Box<str>, range: Option<Range<u32>> },
-    /// Lists the objects directly in a folder, in any order. A folder that does not exist is empty.
+    /// Lists the objects and subfolders directly in a folder, in any order. A folder that does not exist is empty.
     List { folder: Box<str> },
     /// Deletes objects. A missing object is not an error.
     Delete { names: Vec<Box<str>> },
@@ -41,7 +41,7 @@ pub type BucketResult = Result<BucketDone, BucketError>;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedObject {
-    /// The name without the folder.
+    /// The name without the folder. A subfolder's name ends with `/`, and its other fields are 0.
     pub name: Box<str>,
     pub bytes: u64,
     /// When the object was written, by the bucket's clock, in ms since the Unix epoch.

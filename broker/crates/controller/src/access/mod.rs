@@ -55,6 +55,12 @@ impl AccessTable {
         self.version
     }
 
+    /// Makes the sessions check their cached decisions again.
+    pub(crate) fn invalidate_decisions(&mut self) {
+        // Version 0 means that the cluster has never had access control.
+        self.version += u64::from(self.version > 0);
+    }
+
     /// Whether the first admin has been created. Until then, a failed login does not prove that the credentials are
     /// wrong, and the table holds only the quotas that work without a cluster key.
     pub fn is_initialized(&self) -> bool {

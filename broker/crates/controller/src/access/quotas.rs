@@ -81,7 +81,9 @@ impl AccessTable {
             return Err(AccessError::NotInitialized);
         }
         let mut next = self.clone();
-        next.put_created(creator, [self.topics_created_by(creator), &[topic]].concat());
+        let mut topics = [self.topics_created_by(creator), &[topic]].concat();
+        topics.sort();
+        next.put_created(creator, topics);
         if next.stored_bytes > ACCESS_BYTES_MAX { Err(AccessError::Full) } else { Ok(next) }
     }
 

@@ -41,7 +41,7 @@ impl State {
         added == 0 || creator().is_none_or(|creator| self.has_quota_for(creator, added))
     }
 
-    fn has_quota_for(&self, creator: &Principal, added: usize) -> bool {
+    pub(super) fn has_quota_for(&self, creator: &Principal, added: usize) -> bool {
         let Some(limit) = self.access.limit(creator, QuotaKind::Partitions) else { return true };
         let topics = self.access.topics_created_by(creator).iter();
         let counts = topics.filter_map(|id| Some(self.topics.get(id)?.assignments.len()));

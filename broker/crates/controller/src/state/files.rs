@@ -136,13 +136,13 @@ impl State {
         }
     }
 
-    /// Marks the unassigned partition ids below `end` as deleted. Lanes may hold records for partitions that the
+    /// Marks the unassigned partition ids below `end` as purged. Lanes may hold records for partitions that the
     /// recovered metadata does not know about yet. If a new topic reused such a partition id, it would serve those
     /// records.
     pub fn give_up_partitions_below(&mut self, end: PartitionId) {
         let first = PartitionId(self.next_partition.max(1));
         if end > first {
-            insert_merged(&mut self.deleted, PartitionRange { first, count: end.0 - first.0 });
+            insert_merged(&mut self.purged, PartitionRange { first, count: end.0 - first.0 });
             self.next_partition = end.0;
         }
     }

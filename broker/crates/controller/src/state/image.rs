@@ -1,7 +1,8 @@
 //! Serializes and deserializes the state for Raft snapshots.
 //!
 //! ```text
-//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused, 16 admissions, 32 bucket, 64 pools | 0 u16
+//! crc32c u32 (of all that follows) | format u8 = 10 | tag u8 = 0x49 + parts: 1 access, 2 groups, 4 holders, 8 healing paused, 16 admissions, 32 bucket, 64 pools,
+//!   128 deleted topics, modulo 256 | 0 u16
 //! version u64 | next_topic u32 | next_partition u32
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
@@ -9,7 +10,8 @@
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
 //! for each lane: 0 u8, or 1 u8 (made for) or 2 u8 (given to) and a pool's name    only with pools
 //! count u32, count x (broker u32, incarnation u64, version u64, count u32, count x lane u32)    only with admissions
-//! count u32, count x topic | count u32, count x (first u32, count u32)      deleted partitions
+//! count u32, count x topic | count u32, count x (first u32, count u32)      purged partitions
+//! last_undelete u32 | count u32, count x deleted topic           only with deleted topics, or after an undelete
 //! count u32, count x (group, configs), see `group_configs.rs`    only with groups
 //! count u32, count x (account, count u32, count x item)          only with holders. item: topic u32, or 0 u32 and a group
 //! the record of `bucket.rs`                                      only with a bucket
@@ -19,19 +21,23 @@
 //!        | 0 u8, or 1 u8 and the move to a disk: broker u32, directory u16, number u64 | 0 u8, or 1 u8 and the erasure u64
 //! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
 //!        | count u32, count x (lane u32, 0 u64) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows,
-//!          4 their marks follow: count u32, count x u64
+//!          4 their marks follow: count u32, count x u64, 8 generation u32 and renames u8 follow
+//! deleted topic: topic | version u64 | deleted_at i64 | expires_at i64 | account | 0 u8, or 1 u8 and the creator
 //! ```
 //! Brokers, configs, replica sets and positions are encoded as in commands, see `command.rs`.
 
 use std::sync::Arc;
 
-use corelog_base::codec::{DecodeError, Field, Reader, Writer, fields};
-use corelog_base::limits::CONFIG_BYTES_MAX;
+use corelog_base::codec::{
+    DecodeError, Field, Reader, Writer, fields, read_optional, write_optional,
+};
+use corelog_protocol::access::Principal;
 use corelog_protocol::ids::{LaneId, TopicId};
 
-use super::State;
+use super::{Resource, State};
 use crate::command::{read_group, read_marks};
 use crate::config::TopicConfigs;
+use crate::deleted::DeletedTopic;
 use crate::group_configs::GroupConfigs;
 use crate::lane::LaneRecord;
 use crate::topic::{LaneAssignment, PartitionRange, Topic, is_valid_name};
@@ -53,6 +59,8 @@ const WITH_ADMISSIONS: u8 = 16;
 const WITH_BUCKET: u8 = 32;
 /// Added to the tag if a lane belongs to a pool.
 const WITH_POOLS: u8 = 64;
+/// Added to the tag if a topic is in its grace period, or if one has been undeleted.
+const WITH_DELETED: u8 = 128;
 
 /// Upper limit on the version. The version grows by one per command, so a higher value indicates corruption.
 const VERSION_MAX: u64 = 1 << 62;
@@ -65,15 +73,16 @@ impl State {
         let has_holders = !self.holders.is_empty();
         let has_admissions = !self.admissions.is_empty();
         let has_pools = self.has_pooled_lanes();
-        let tag = IMAGE_TAG
-            + u8::from(has_access) * WITH_ACCESS
+        let has_deleted = self.has_deleted_part();
+        let parts = u8::from(has_access) * WITH_ACCESS
             + u8::from(has_groups) * WITH_GROUPS
             + u8::from(has_holders) * WITH_HOLDERS
             + u8::from(self.is_healing_paused) * HEALING_PAUSED
             + u8::from(has_admissions) * WITH_ADMISSIONS
             + u8::from(self.bucket.is_some()) * WITH_BUCKET
-            + u8::from(has_pools) * WITH_POOLS;
-        let mut writer = Writer::new(IMAGE_FORMAT, tag);
+            + u8::from(has_pools) * WITH_POOLS
+            + u8::from(has_deleted) * WITH_DELETED;
+        let mut writer = Writer::new(IMAGE_FORMAT, IMAGE_TAG.wrapping_add(parts));
 
         writer.u64(self.version);
         writer.u32(self.next_topic);
@@ -93,26 +102,14 @@ impl State {
         }
 
         writer.u32(self.topics.size() as u32);
-        for topic in self.topics.values() {
-            writer.u32(topic.id.0);
-            writer.text(&topic.name);
-            writer.put(&topic.configs);
-            writer.put(&topic.ranges);
-            writer.put(&topic.assignments);
-            let has_digest = topic.queues_digest != 0;
-            let has_marks = !topic.queue_marks.is_empty();
-            writer.u8(u8::from(topic.has_ordered_queue)
-                | u8::from(has_digest) << 1
-                | u8::from(has_marks) << 2);
-            if has_digest {
-                writer.u32(topic.queues_digest);
-            }
-            if has_marks {
-                writer.put(&topic.queue_marks);
-            }
-        }
+        self.topics.values().for_each(|topic| write_topic(&mut writer, topic));
 
-        writer.put(&self.deleted);
+        writer.put(&self.purged);
+        if has_deleted {
+            writer.u32(self.last_undelete);
+            writer.u32(self.deleted.count() as u32);
+            self.deleted.iter().for_each(|deleted| write_deleted(&mut writer, deleted));
+        }
         if has_groups {
             writer.u32(self.group_configs.size() as u32);
             for (group, configs) in &self.group_configs {
@@ -136,9 +133,6 @@ impl State {
     pub fn from_image(body: &[u8]) -> Result<Self, DecodeError> {
         let (tag, mut reader) = Reader::new(body, IMAGE_FORMAT)?;
         let parts = tag.wrapping_sub(IMAGE_TAG);
-        if parts >= 2 * WITH_POOLS {
-            return Err(DecodeError);
-        }
 
         let mut state = Self { version: reader.u64()?, ..Self::default() };
         if state.version > VERSION_MAX {
@@ -182,21 +176,10 @@ impl State {
         let topics = reader.list(read_topic)?;
         let mut last = TopicId(0);
         for topic in topics {
-            if topic.id <= last || topic.id.0 >= state.next_topic {
-                return Err(DecodeError);
-            }
+            state.index_partitions(&topic, last)?;
             last = topic.id;
-            for range in &topic.ranges {
-                let is_given_out = range.end().is_some_and(|end| end <= state.next_partition);
-                let is_new = !state.topic_by_range.contains_key(&range.first);
-                state.topic_by_range.insert_mut(range.first, topic.id);
-                if range.first.0 == 0 || range.count == 0 || !is_given_out || !is_new {
-                    return Err(DecodeError);
-                }
-            }
             for link in &topic.assignments {
-                let at = link.lane.0.checked_sub(1).ok_or(DecodeError)?;
-                *state.partition_counts.get_mut(at as usize).ok_or(DecodeError)? += 1;
+                state.partition_counts[link.lane.0 as usize - 1] += 1;
             }
             if state.topic_by_name.contains_key(&topic.name) {
                 return Err(DecodeError);
@@ -206,8 +189,11 @@ impl State {
             state.topics.insert_mut(topic.id, Arc::new(topic));
         }
 
-        state.deleted = reader.get()?;
-        if !state.are_deleted_ranges_valid() || !state.are_ranges_disjoint() {
+        state.purged = reader.get()?;
+        if parts & WITH_DELETED != 0 {
+            state.read_deleted_topics(&mut reader)?;
+        }
+        if !state.are_purged_ranges_valid() || !state.are_ranges_disjoint() {
             return Err(DecodeError);
         }
         if parts & WITH_GROUPS != 0 {
@@ -216,7 +202,7 @@ impl State {
         if parts & WITH_HOLDERS != 0 {
             state.read_holders(&mut reader)?;
         }
-        if state.config_bytes > CONFIG_BYTES_MAX {
+        if state.stored_amount(Resource::ConfigBytes) > Resource::ConfigBytes.limit() {
             return Err(DecodeError);
         }
         if parts & WITH_BUCKET != 0 {
@@ -227,6 +213,40 @@ impl State {
         }
         reader.finish()?;
         Ok(state)
+    }
+
+    fn has_deleted_part(&self) -> bool {
+        self.deleted.count() > 0 || self.last_undelete > 0
+    }
+
+    /// Checks the ids and lanes of a topic from a snapshot, and adds its partitions to `topic_by_range`. `previous` is
+    /// the topic before it in the same list.
+    fn index_partitions(&mut self, topic: &Topic, previous: TopicId) -> Result<(), DecodeError> {
+        let is_id_valid = previous < topic.id && topic.generation < self.next_topic;
+        let are_lanes_known = topic.assignments.iter().all(|link| self.lane(link.lane).is_some());
+        if !is_id_valid || !are_lanes_known || self.stored_topic(topic.id).is_some() {
+            return Err(DecodeError);
+        }
+        for range in &topic.ranges {
+            let is_given_out = range.end().is_some_and(|end| end <= self.next_partition);
+            let is_new = !self.topic_by_range.contains_key(&range.first);
+            self.topic_by_range.insert_mut(range.first, topic.id);
+            if range.first.0 == 0 || range.count == 0 || !is_given_out || !is_new {
+                return Err(DecodeError);
+            }
+        }
+        Ok(())
+    }
+
+    fn read_deleted_topics(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
+        self.last_undelete = reader.get_if(|generation| *generation < self.next_topic)?;
+        let mut last = TopicId(0);
+        for deleted in reader.list(read_deleted)? {
+            self.index_partitions(&deleted.topic, last)?;
+            last = deleted.topic.id;
+            self.deleted.insert(deleted);
+        }
+        self.has_deleted_part().then_some(()).ok_or(DecodeError)
     }
 
     fn read_group_configs(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
@@ -243,24 +263,24 @@ impl State {
         Ok(())
     }
 
-    /// Whether the deleted ranges are sorted, contain only assigned ids, and have space between them. Adjacent ranges
+    /// Whether the purged ranges are sorted, contain only assigned ids, and have space between them. Adjacent ranges
     /// would have been merged.
-    fn are_deleted_ranges_valid(&self) -> bool {
+    fn are_purged_ranges_valid(&self) -> bool {
         let was_given_out = |range: &PartitionRange| {
             let end = range.end().is_some_and(|end| end <= self.next_partition);
             range.first.0 > 0 && range.count > 0 && end
         };
-        self.deleted.iter().all(was_given_out)
+        self.purged.iter().all(was_given_out)
             && self
-                .deleted
+                .purged
                 .windows(2)
                 .all(|pair| pair[0].end().is_some_and(|end| end < pair[1].first.0))
     }
 
-    /// True if no partition belongs to two topics, or to both a topic and a deleted range.
+    /// True if no partition belongs to two topics, or to both a topic and a purged range.
     fn are_ranges_disjoint(&self) -> bool {
-        let living = self.topics.values().flat_map(|topic| &topic.ranges);
-        let mut ranges: Vec<_> = living.chain(&self.deleted).collect();
+        let stored = self.stored_topics().flat_map(|topic| &topic.ranges);
+        let mut ranges: Vec<_> = stored.chain(&self.purged).collect();
         ranges.sort_by_key(|range| range.first);
         ranges.windows(2).all(|pair| pair[0].end().is_some_and(|end| end <= pair[1].first.0))
     }
@@ -283,6 +303,31 @@ impl Field for LaneAssignment {
     }
 }
 
+fn write_topic(writer: &mut Writer, topic: &Topic) {
+    writer.u32(topic.id.0);
+    writer.text(&topic.name);
+    writer.put(&topic.configs);
+    writer.put(&topic.ranges);
+    writer.put(&topic.assignments);
+
+    let has_digest = topic.queues_digest != 0;
+    let has_marks = !topic.queue_marks.is_empty();
+    let was_undeleted = topic.generation != topic.id.0;
+    writer.u8(u8::from(topic.has_ordered_queue)
+        | u8::from(has_digest) << 1
+        | u8::from(has_marks) << 2
+        | u8::from(was_undeleted) << 3);
+    if has_digest {
+        writer.u32(topic.queues_digest);
+    }
+    if has_marks {
+        writer.put(&topic.queue_marks);
+    }
+    if was_undeleted {
+        writer.put(&(topic.generation, topic.renames));
+    }
+}
+
 fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     let id = TopicId(reader.u32()?);
     let name: Box<str> = reader.text()?.into();
@@ -295,9 +340,13 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     if !settings.is_valid() || !is_valid_name(&name) || count != u64::from(partitions) {
         return Err(DecodeError);
     }
-    let flags: u8 = reader.get_if(|flags| *flags < 8)?;
+    let flags: u8 = reader.get_if(|flags| *flags < 16)?;
     let queues_digest = if flags & 2 == 0 { 0 } else { reader.get_if(|digest| *digest != 0)? };
     let queue_marks = if flags & 4 == 0 { Vec::new() } else { read_marks(reader)? };
+    let (generation, renames) = match flags & 8 {
+        0 => (id.0, 0),
+        _ => reader.get_if(|(generation, _): &(u32, u8)| *generation > id.0)?,
+    };
     Ok(Topic {
         id,
         name,
@@ -308,5 +357,28 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
         has_ordered_queue: flags & 1 != 0,
         queues_digest,
         queue_marks,
+        generation,
+        renames,
     })
+}
+
+fn write_deleted(writer: &mut Writer, deleted: &DeletedTopic) {
+    write_topic(writer, &deleted.topic);
+    writer.u64(deleted.version);
+    writer.put(&(deleted.deleted_at, deleted.expires_at));
+    writer.put(&deleted.holder);
+    write_optional(writer, &deleted.creator);
+}
+
+fn read_deleted(reader: &mut Reader<'_>) -> Result<DeletedTopic, DecodeError> {
+    let deleted = DeletedTopic {
+        topic: Arc::new(read_topic(reader)?),
+        version: reader.u64()?,
+        deleted_at: reader.get()?,
+        expires_at: reader.get()?,
+        holder: reader.get()?,
+        creator: read_optional(reader)?,
+    };
+    let is_creator_valid = deleted.creator.as_ref().is_none_or(Principal::is_identity);
+    is_creator_valid.then_some(deleted).ok_or(DecodeError)
 }

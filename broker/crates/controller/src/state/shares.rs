@@ -15,6 +15,7 @@ use rpds::RedBlackTreeMapSync;
 use super::{Outcome, State};
 use crate::access::encoded_bytes;
 use crate::command::{Command, read_group};
+use crate::deleted::Purge;
 
 /// A limited resource in the metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +28,7 @@ pub enum Resource {
 }
 
 impl Resource {
-    const ALL: [Self; 3] = [Self::Topics, Self::Partitions, Self::ConfigBytes];
+    pub(crate) const ALL: [Self; 3] = [Self::Topics, Self::Partitions, Self::ConfigBytes];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -37,14 +38,19 @@ impl Resource {
         }
     }
 
-    /// The most that one account may hold. The outcome of commands depends on this limit, so changing the limit
-    /// requires a new cluster version.
-    pub fn ceiling(self, held_by_others: usize) -> usize {
-        let limit = match self {
+    /// The most that the whole cluster may hold.
+    pub(crate) fn limit(self) -> usize {
+        match self {
             Self::Topics => TOPICS_MAX,
             Self::Partitions => PARTITIONS_MAX as usize,
             Self::ConfigBytes => CONFIG_BYTES_MAX,
-        };
+        }
+    }
+
+    /// The most that one account may hold. The outcome of commands depends on this limit, so changing the limit
+    /// requires a new cluster version.
+    pub fn ceiling(self, held_by_others: usize) -> usize {
+        let limit = self.limit();
         share::ceiling(limit - limit / 64, held_by_others)
     }
 }
@@ -87,12 +93,14 @@ struct Amounts {
 
 impl State {
     /// Applies a command, unless the holder of the command's topic or group would then exceed a share.
-    pub(super) fn apply_charged(&mut self, sender: &Account, command: &Command) -> Outcome {
+    pub(super) fn apply_charged(
+        &mut self,
+        sender: &Account,
+        command: &Command,
+        purges: &mut Vec<Purge>,
+    ) -> Outcome {
         let mut next = self.clone();
-        let outcome = next.apply(command);
-        // Applying the inner command has incremented the version. Undo that, because the enclosing `Charged` command
-        // increments the version too, and the two commands count as one.
-        next.version = self.version;
+        let outcome = next.execute(command, purges);
         let item = match (command, outcome) {
             (_, Outcome::Done(topic)) => Item::Topic(topic),
             (Command::GroupAlter { group, .. }, Outcome::Applied) => {
@@ -186,13 +194,22 @@ impl State {
         self.holders.accounts.keys().flat_map(|account| self.shares_of(account))
     }
 
-    fn shares_of<'a>(&self, account: &'a Account) -> [Share<'a>; 3] {
+    pub(super) fn shares_of<'a>(&self, account: &'a Account) -> [Share<'a>; 3] {
         let totals = self.totals();
         let own = self.holders.accounts.get(account).copied().unwrap_or_default();
         Resource::ALL.map(|resource| {
             let held = own.of(resource);
             Share { account, resource, held, ceiling: resource.ceiling(totals.of(resource) - held) }
         })
+    }
+
+    pub(super) fn holder_of(&self, topic: TopicId) -> Option<&Account> {
+        self.holders.items.get(&Item::Topic(topic)).map(|held| &held.account)
+    }
+
+    /// How much of a resource is in use, not counting deleted topics.
+    pub(super) fn live_amount(&self, resource: Resource) -> usize {
+        self.totals().of(resource)
     }
 
     fn totals(&self) -> Amounts {
@@ -221,7 +238,7 @@ impl State {
     }
 
     /// If the item exists and has no holder, makes this account its holder.
-    fn add_holder(&mut self, item: Item, account: &Account) {
+    pub(super) fn add_holder(&mut self, item: Item, account: &Account) {
         let Some(amounts) = self.amounts_of(&item) else { return };
         let sum = self.holders.accounts.get(account).copied();
         self.config_bytes += item.stored_bytes();

@@ -47,7 +47,7 @@ fn create(state: &mut State, name: &str, partitions: u32) -> Outcome {
 }
 
 fn delete(state: &mut State, name: &str) -> Outcome {
-    state.apply(&Command::TopicDelete { name: name.into() })
+    state.apply(&Command::TopicDeleteAndPurge { name: name.into() })
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn deleted_ranges_merge_in_any_order() {
     for name in ["a", "c", "b"] {
         delete(&mut state, name);
     }
-    assert_eq!(state.deleted(), [PartitionRange { first: PartitionId(1), count: 6 }]);
+    assert_eq!(state.purged(), [PartitionRange { first: PartitionId(1), count: 6 }]);
 }
 
 #[test]
@@ -318,6 +318,8 @@ fn image_of_the_largest_state_fits_into_one_entry() {
         let numbers = (at * each..(at + 1) * each).map(|number| 2 * number + 1);
         let topic = Topic {
             id: TopicId(at + 1),
+            generation: at + 1,
+            renames: 0,
             name: format!("{at:0width$}", width = TOPIC_NAME_BYTES_MAX).into(),
             settings: configs.settings(each),
             configs: configs.clone(),
@@ -329,7 +331,7 @@ fn image_of_the_largest_state_fits_into_one_entry() {
         };
         state.topics.insert_mut(topic.id, Arc::new(topic));
     }
-    state.deleted = (1..=PARTITIONS_MAX).map(|number| range(2 * number)).collect();
+    state.purged = (1..=PARTITIONS_MAX).map(|number| range(2 * number)).collect();
     (state.next_topic, state.next_partition) = (TOPICS_MAX as u32 + 1, 2 * PARTITIONS_MAX + 1);
     let image = state.image();
     assert!(State::from_image(&image).is_ok(), "it could be");

@@ -288,7 +288,7 @@ fn instance_passes_to_a_new_member_only_after_the_old_one_has_left() {
 fn partitions_of_a_deleted_topic_are_released_without_a_report() {
     let mut scene = Scene::new();
     let [mut consumer] = scene.settle([Consumer::new("a")]);
-    scene.metadata.apply(&Command::TopicDelete { name: "t".into() });
+    scene.metadata.apply(&Command::TopicDeleteAndPurge { name: "t".into() });
     assert_eq!(scene.consume(&mut consumer).unwrap().assignment, Some(Vec::new()));
     assert_eq!(scene.coordinator.groups["g"].consumer_state(), "Stable");
 }

@@ -139,10 +139,12 @@ impl Group {
         cx: &Context<'_>,
         first: PartitionId,
     ) -> Result<GroupOffsetsReply, GroupError> {
-        // Keep partitions that are missing from the metadata, because the code below has to find them when it checks
+        // Keep partitions that the metadata does not know at all, because the code below has to find them when it checks
         // for newer partitions.
-        let is_hidden =
-            |id: PartitionId| !cx.may_see_partition(id) && cx.metadata.topic_of(id).is_some();
+        let is_hidden = |id: PartitionId| match cx.metadata.topic_of(id) {
+            Some(_) => !cx.may_see_partition(id),
+            None => cx.metadata.is_deleted(id),
+        };
         let is_shown =
             |id: PartitionId| cx.may_see_partition(id) && cx.metadata.topic_of(id).is_some();
         let committed =

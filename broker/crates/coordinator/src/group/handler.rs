@@ -5,6 +5,7 @@ use std::sync::Arc;
 use corelog_api::kafka_group::Assignor;
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::State;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
@@ -70,18 +71,9 @@ impl GroupHandler<'_> {
         }
         self.classic().expire();
 
-        if self.group.deleted_topics != metadata.deleted_topic_count() {
-            self.group.deleted_topics = metadata.deleted_topic_count();
-            self.cx.budget.spend(self.group.offsets.len() * CHECK_UNITS);
-            let deleted = self.group.offsets.keys().filter(|id| metadata.is_deleted(**id));
-            for partition in deleted.copied().collect::<Vec<_>>() {
-                self.write(Record::OffsetRemoved(partition));
-            }
-            let deleted =
-                self.group.share_topics.iter().filter(|id| metadata.is_topic_deleted(**id));
-            for topic in deleted.copied().collect::<Vec<_>>() {
-                self.write(Record::ShareTopic { topic, is_used: false });
-            }
+        if self.group.deletion_version != metadata.deletion_version() {
+            self.group.deletion_version = metadata.deletion_version();
+            self.forget_purged_topics();
         }
 
         self.group.setbacks.forget_old(self.cx.now.monotonic, metadata);
@@ -99,6 +91,23 @@ impl GroupHandler<'_> {
         }
 
         self.rebalance();
+    }
+
+    /// Removes the group's state for purged topics. The state for a topic in its grace period stays for an undelete,
+    /// unless it would soon keep the group from storing other offsets.
+    fn forget_purged_topics(&mut self) {
+        let metadata = self.cx.metadata;
+        self.cx.budget.spend(self.group.offsets.len() * CHECK_UNITS);
+        let is_gone = if self.is_short_of_memory() { State::is_deleted } else { State::is_purged };
+        let partitions = self.group.offsets.keys().filter(|id| is_gone(metadata, **id));
+        for partition in partitions.copied().collect::<Vec<_>>() {
+            self.write(Record::OffsetRemoved(partition));
+        }
+
+        let topics = self.group.share_topics.iter().filter(|id| metadata.is_topic_purged(**id));
+        for topic in topics.copied().collect::<Vec<_>>() {
+            self.write(Record::ShareTopic { topic, is_used: false });
+        }
     }
 
     fn expire_members(&mut self) {
@@ -338,7 +347,7 @@ impl GroupHandler<'_> {
             memory?;
         }
         self.admit_commit(&commit)?;
-        commit.offsets.retain(|offset| !self.cx.metadata.is_deleted(offset.partition));
+        commit.offsets.retain(|offset| !self.cx.metadata.is_purged(offset.partition));
         // If memory is short, drop only the offsets that would need additional memory, and still commit the member's
         // other offsets.
         commit.offsets.retain(|offset| memory.is_ok() || self.fits(offset));

@@ -50,7 +50,7 @@ impl GroupHandler<'_> {
                 }
             }
         }
-        changes.retain(|change| !self.cx.metadata.is_deleted(change.partition()));
+        changes.retain(|change| !self.cx.metadata.is_purged(change.partition()));
 
         // Decide this before writing the first record, because a new group counts as an existing group once it has a
         // record.

@@ -135,6 +135,12 @@ impl GroupHandler<'_> {
         self.group.charged_bytes() + added_bytes + prepaid_max <= self.bytes_max(growth)
     }
 
+    /// Whether the group has many offsets, and has used up seven eighths of the memory that it may use for them.
+    pub fn is_short_of_memory(&self) -> bool {
+        self.group.offsets_bytes > SMALL_OFFSETS_BYTES
+            && self.group.charged_bytes() > self.bytes_max(Growth::LargeOffsets) / 8 * 7
+    }
+
     /// Whether a transaction may stage these offsets. They need space as staged copies now, and as committed offsets
     /// later.
     pub fn may_stage(&self, offsets: &[CommittedOffset]) -> bool {

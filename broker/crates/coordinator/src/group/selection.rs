@@ -6,6 +6,7 @@
 //! | --- | --- |
 //! | a topic is created or gains partitions | that topic |
 //! | a topic is deleted | its own topics and names |
+//! | a topic is undeleted | everything, because the topic keeps its ids and may have another name |
 //! | users or ACL rules | its names, and the permissions on each topic that may match |
 //! | anything else | nothing |
 //!
@@ -220,9 +221,12 @@ struct Selection {
     missing: BTreeSet<u32>,
     /// The topics that did not match the pattern.
     mismatches: TopicBits,
-    /// Metadata counters used to detect ACL rule changes and topic deletions.
+    /// Metadata counters used to detect ACL rule changes, topic deletions and undeletes.
     security_version: u64,
     deleted_topics: usize,
+    last_undelete: u32,
+    /// While the kept topics are being checked after an undelete: `last_undelete` before that undelete.
+    undeleted_after: Option<u32>,
     /// Partitions from this id on were created after the last complete update.
     first_new_partition: PartitionId,
     /// Cursors for the remaining work: checking for deleted topics, checking the subscribed names, and scanning topics
@@ -256,9 +260,11 @@ impl Selection {
             missing: BTreeSet::new(),
             mismatches: TopicBits::default(),
             security_version: metadata.security_version(),
-            deleted_topics: metadata.deleted_topic_count(),
+            deleted_topics: metadata.deletion_count(),
+            last_undelete: metadata.last_undelete(),
             first_new_partition: metadata.next_partition(),
             next_kept_topic: None,
+            undeleted_after: None,
             next_name: 0,
             bytes_max: 0,
             next_partition: if has_pattern { PartitionId(0) } else { metadata.next_partition() },
@@ -267,10 +273,21 @@ impl Selection {
 
     /// Plans the work that is needed to process the changes made since the previous update began.
     fn begin_update(&mut self, metadata: &State) {
-        if self.deleted_topics != metadata.deleted_topic_count() {
-            self.deleted_topics = metadata.deleted_topic_count();
+        if self.deleted_topics != metadata.deletion_count() {
+            self.deleted_topics = metadata.deletion_count();
             self.next_kept_topic = Some(TopicId(0));
             self.next_name = 0;
+        }
+
+        if self.last_undelete != metadata.last_undelete() {
+            self.undeleted_after = self.undeleted_after.or(Some(self.last_undelete));
+            self.last_undelete = metadata.last_undelete();
+            self.next_kept_topic = Some(TopicId(0));
+            self.next_name = 0;
+            if !self.subscription.pattern.is_empty() {
+                self.mismatches = TopicBits::default();
+                self.next_partition = PartitionId(0);
+            }
         }
 
         if self.security_version != metadata.security_version() && !self.subject.is_unlimited() {
@@ -325,8 +342,17 @@ impl Selection {
         while let Some(from) = self.next_kept_topic {
             spend(cx, ITEM_UNITS)?;
             let id = self.topics.range(from..).next().copied();
+            // A topic that was deleted and undeleted since the last update is removed too, and then examined again.
+            let is_stale = |id| {
+                let topic = cx.metadata.topic_with_id(id);
+                let is_undeleted = |topic: &Topic| {
+                    topic.generation != id.0
+                        && self.undeleted_after.is_some_and(|last| topic.generation > last)
+                };
+                topic.is_none_or(|topic| is_undeleted(topic))
+            };
             match id {
-                Some(id) if cx.metadata.topic_with_id(id).is_none() => {
+                Some(id) if is_stale(id) => {
                     self.topics.remove(&id);
                     self.digest = None;
                 }
@@ -335,6 +361,7 @@ impl Selection {
             }
             self.next_kept_topic = id.and_then(|id| id.0.checked_add(1)).map(TopicId);
         }
+        self.undeleted_after = None;
         Ok(())
     }
 

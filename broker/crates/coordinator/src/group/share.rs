@@ -250,5 +250,5 @@ fn assignment<'a>(topics: impl Iterator<Item = &'a Topic>) -> Vec<AssignedTopic>
 
 fn all_partitions(topic: &Topic) -> AssignedTopic {
     let indexes = (0..topic.settings.partitions).collect();
-    AssignedTopic { id: topic.id, name: topic.name.to_string(), indexes }
+    AssignedTopic { id: topic.id, renames: topic.renames, name: topic.name.to_string(), indexes }
 }

@@ -92,7 +92,7 @@ impl GroupHandler<'_> {
         }
 
         for offset in
-            staged.offsets.iter().filter(|offset| !self.cx.metadata.is_deleted(offset.partition))
+            staged.offsets.iter().filter(|offset| !self.cx.metadata.is_purged(offset.partition))
         {
             // I11: a native offset never moves backward.
             let goes_back = self
@@ -142,7 +142,7 @@ impl GroupHandler<'_> {
     fn end_transaction(&mut self, producer: ProducerId, outcome: TransactionOutcome) {
         for staged in self.group.staged_by(producer).cloned().collect::<Vec<_>>() {
             let partition = staged.partition;
-            if outcome == TransactionOutcome::Commit && !self.cx.metadata.is_deleted(partition) {
+            if outcome == TransactionOutcome::Commit && !self.cx.metadata.is_purged(partition) {
                 let old = self.group.offsets.get(&partition);
                 let lost = old.map_or(0, |old| old.lost).max(staged.lost);
                 if old.is_some_and(|old| staged.offset < old.offset) {

@@ -62,8 +62,8 @@ pub struct Group {
     pub rebalance: Rebalance,
     /// When the rebalance began or a partition last moved. `None` if no rebalance is running.
     pub progress_at: Option<Monotonic>,
-    /// The number of deleted topics in the cluster when the group last dropped its offsets for deleted topics.
-    pub deleted_topics: usize,
+    /// The metadata's `deletion_version` when the group last dropped its offsets for purged topics.
+    pub deletion_version: usize,
     /// A lower bound on all members' deadlines. `None` if the group had no members at the last check.
     pub deadline_min: Option<Monotonic>,
     pub setbacks: Setbacks,
@@ -189,7 +189,7 @@ impl Group {
             share_topics: BTreeSet::new(),
             rebalance: Rebalance::Due,
             progress_at: None,
-            deleted_topics: 0,
+            deletion_version: 0,
             // Make the first refresh check all members, including replayed ones.
             deadline_min: Some(Monotonic(0)),
             setbacks: Setbacks::default(),

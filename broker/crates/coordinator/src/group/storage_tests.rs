@@ -130,7 +130,7 @@ fn offsets_of_a_deleted_topic_go_over_several_sweeps() {
     for number in 0..8 {
         scene.ask(commit(&number.to_string(), 1_000)).unwrap();
     }
-    scene.metadata.apply(&Command::TopicDelete { name: "t".into() });
+    scene.metadata.apply(&Command::TopicDeleteAndPurge { name: "t".into() });
 
     for expected in [2_000, 2_000, 2_000, 2_000, 0] {
         let before = scene.journal.backlog();

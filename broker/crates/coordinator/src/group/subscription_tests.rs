@@ -131,7 +131,7 @@ fn change_of_the_metadata_costs_only_its_own_topic() {
         scene.beat(&mut reader).unwrap();
         assert_eq!((scene.take_work(), owned(&reader).len() as u64), ((1, selected), selected));
 
-        scene.metadata.apply(&Command::TopicDelete { name: topic.into() });
+        scene.metadata.apply(&Command::TopicDeleteAndPurge { name: topic.into() });
         scene.beat(&mut reader).unwrap();
         assert_eq!((scene.take_work(), owned(&reader).len()), ((0, selected), 0));
     }
@@ -146,7 +146,7 @@ fn matching_ends_although_topics_come_and_go_in_every_turn() {
     let mut reader = matching("a", COSTLY);
     scene.beat(&mut reader).unwrap();
     for number in 0..40 {
-        scene.metadata.apply(&Command::TopicDelete { name: name(number).into() });
+        scene.metadata.apply(&Command::TopicDeleteAndPurge { name: name(number).into() });
         scene.create_topic(&name(60 + number), 1);
         scene.run(continue_waiting);
     }

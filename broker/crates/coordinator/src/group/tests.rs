@@ -201,7 +201,7 @@ fn jump_of_the_wall_clock_suspends_expiry_for_a_retention_period() {
     let trusted = [(0, 0), (2, 2), (3, 999), (170, 1_166), (171, 1_167)].map(|(hours, wall)| {
         let now =
             Now { monotonic: Monotonic(hours * HOUR * 1_000_000), wall: Wall(wall * HOUR as i64) };
-        watch.observe(now, &GroupSettings::default());
+        watch.observe(now, GroupSettings::default().offsets_retention_ms);
         watch.is_trusted(now)
     });
     assert_eq!(trusted, [false, true, false, false, true]);

@@ -83,6 +83,7 @@ pub fn by_topic(
         let Some(topic) = cx.metadata.topic_of(partition) else { continue };
         let assigned = topics.entry(topic.id).or_insert_with(|| AssignedTopic {
             id: topic.id,
+            renames: topic.renames,
             name: topic.name.to_string(),
             indexes: Vec::new(),
         });

@@ -1,9 +1,7 @@
-//! Decides whether the wall clock can be trusted to expire offsets. A clock that runs ahead would delete the offsets of
-//! every stopped group.
+//! Decides whether the wall clock can be trusted to expire stored state. A clock that runs ahead would, for example,
+//! delete the offsets of every stopped group.
 
 use corelog_base::io::time::Now;
-
-use super::GroupSettings;
 
 /// If the wall clock shifts by more than this relative to the monotonic clock, the shift counts as a jump.
 const DRIFT_MS_MAX: u64 = 60_000;
@@ -20,11 +18,12 @@ pub struct WallWatch {
 }
 
 impl WallWatch {
-    pub fn observe(&mut self, now: Now, settings: &GroupSettings) {
+    /// Checks the clock. `retention_ms` is how long the state is kept, and so how long a jump could affect it.
+    pub fn observe(&mut self, now: Now, retention_ms: u64) {
         let distrust_ms = match self.difference_ms {
-            None => START_MS.min(settings.offsets_retention_ms),
+            None => START_MS.min(retention_ms),
             Some(_) if self.is_steady(now) => 0,
-            Some(_) => settings.offsets_retention_ms,
+            Some(_) => retention_ms,
         };
         self.difference_ms = Some(difference_ms(now));
         self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + distrust_ms);
@@ -32,9 +31,8 @@ impl WallWatch {
 
     /// Called when another broker's clock is far behind this broker's. If that broker was a group's coordinator when
     /// the group was last used, the group then looks older than it is.
-    pub fn on_peer_behind(&mut self, now: Now, settings: &GroupSettings) {
-        self.trusted_from_ms =
-            self.trusted_from_ms.max(monotonic_ms(now) + settings.offsets_retention_ms);
+    pub fn on_peer_behind(&mut self, now: Now, retention_ms: u64) {
+        self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + retention_ms);
     }
 
     pub fn is_trusted(&self, now: Now) -> bool {

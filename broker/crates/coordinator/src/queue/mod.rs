@@ -60,6 +60,7 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_controller::GroupConfigs;
 use corelog_protocol::batch;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
+use corelog_protocol::jumps::Jumps;
 use corelog_protocol::message::queue_headers::ONLY_QUEUE;
 use corelog_protocol::message::{EditAction, QueueHeader, QueueRecord, QueueSettings};
 pub use dead_letter::DeadLetter;
@@ -99,6 +100,7 @@ pub struct Context<'a> {
     pub partition: PartitionId,
     /// The offsets from the partition's log start offset to its high watermark.
     pub readable: Range<Offset>,
+    pub jumps: Jumps,
     pub budget: Budget,
     pub journal: &'a mut Journal,
     /// Offset up to which the journal is committed.
@@ -204,6 +206,7 @@ impl Queue {
         let horizon = cx.next_lease_id();
         queue.write(cx.journal, Record::Revocations { horizon, list: Vec::new() });
         queue.drop_records(cx, Outcome::Uncounted, Offset(0)..start);
+        queue.drop_jumps(cx);
         queue
     }
 
@@ -295,6 +298,7 @@ impl Queue {
         if self.clock.observe(cx.now.wall) {
             self.reschedule();
         }
+        self.drop_jumps(cx);
         self.drop_records(cx, Outcome::Expired, Offset(0)..cx.readable.start);
         // Expire leases only after dropping the records that retention has deleted, so that no deleted record is
         // retried.
@@ -455,6 +459,13 @@ impl Queue {
         }
         self.finish(cx, Outcome::Rejected, &rejected);
         self.finish(cx, Outcome::Unreadable, &oversized);
+    }
+
+    /// Finishes the offsets of the partition's offset jumps, so that they count neither as waiting nor as expired jobs.
+    fn drop_jumps(&mut self, cx: &mut Context<'_>) {
+        for jump in cx.jumps.iter() {
+            self.drop_records(cx, Outcome::Uncounted, jump.start..jump.end.min(cx.readable.end));
+        }
     }
 
     /// Finishes offsets regardless of their state. Does nothing if they are all finished already.

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod admin;
+mod bucket;
 mod changes;
 mod cluster;
 pub mod environment;
@@ -33,7 +34,7 @@ use corelog_base::limits::{
 };
 pub use corelog_controller::nodes::NodeLayout;
 pub use corelog_coordinator::group::GroupSettings;
-pub use corelog_log::{FlushMethod, LogSettings};
+pub use corelog_log::{BucketConfig, FlushMethod, LogSettings};
 pub(crate) use kafka::Advertised;
 pub use kafka::KafkaSettings;
 pub use listen::Listen;
@@ -77,6 +78,7 @@ pub struct Config {
     pub kafka: KafkaSettings,
     pub groups: GroupSettings,
     pub log: LogSettings,
+    pub bucket: BucketConfig,
     pub memory: MemorySettings,
     pub network: NetworkSettings,
     pub runtime: RuntimeSettings,
@@ -199,6 +201,7 @@ impl Default for Config {
             admin: AdminSettings::default(),
             kafka: KafkaSettings::default(),
             groups: GroupSettings::default(),
+            bucket: BucketConfig::default(),
             log: LogSettings::default(),
             memory: MemorySettings::default(),
             network: NetworkSettings::default(),
@@ -408,7 +411,10 @@ impl Config {
         within!(runtime.watchdog_ms, 1_000, 3_600_000);
         within!(runtime.stop_ms_max, 100, 3_600_000);
         within!(log.retention_ms, 0, 1 << 50);
+        within!(log.delete_grace_ms, 0, 1 << 50);
         within!(log.message_bytes_max, 0, i32::MAX as u64);
+        within!(bucket.scrub_interval_ms, 0, 1 << 50);
+        self.check_bucket()?;
         within!(admin.series_max, 1, 100_000);
         within!(kafka.default_partitions, 1, u64::from(PARTITIONS_PER_TOPIC_MAX));
         within!(groups.heartbeat_interval_ms, 10, 60_000);

@@ -86,6 +86,8 @@ pub struct Expected {
     pub may_copy_metadata: bool,
     /// The broker has a cluster key.
     pub has_key: bool,
+    /// `bucket.restore` is set. The restored cluster has a new id, which a broker that is still empty must accept.
+    pub awaits_restore: bool,
 }
 
 /// A configured directory, and its identity if it has one.
@@ -134,6 +136,13 @@ pub fn establish(
         // The first startup was interrupted after it had initialized only some of the directories. No data was stored
         // yet, so start over.
         listed.iter_mut().for_each(|directory| directory.identity = None);
+    }
+    if expected.awaits_restore && is_unused_by_other_cluster(&listed, expected) {
+        for directory in &mut listed {
+            discard_metadata(directory.path)
+                .map_err(|error| StartError::directory(directory.path, "prepare", error))?;
+            directory.identity = None;
+        }
     }
     let known = newest(&listed);
     let last = known.unwrap_or_else(|| first_identity(&paths[0], expected, random));
@@ -447,8 +456,28 @@ fn has_lost_metadata(holder: &Path, directories: &Directories) -> bool {
         && directories.iter().any(|(_, path)| names_in(&path.join(MANIFESTS)).next().is_some())
 }
 
+/// Whether the broker has so far only waited for a cluster with another id, which has never registered it.
+fn is_unused_by_other_cluster(listed: &[Listed<'_>], expected: Expected) -> bool {
+    let has_other_id = |last: Identity| expected.cluster.is_some_and(|id| id != last.cluster);
+    let is_unused = |directory: &Listed<'_>| {
+        directory.identity.is_none_or(|identity| identity.number == 0)
+            && !holds_data_lanes(directory.path)
+    };
+    newest(listed).is_some_and(has_other_id) && listed.iter().all(is_unused)
+}
+
+/// Removes the metadata log, which is all that an unused broker has written besides its identity.
+fn discard_metadata(directory: &Path) -> io::Result<()> {
+    for folder in identity::FOLDERS.map(|name| directory.join(name)) {
+        if folder.exists() {
+            fs::remove_dir_all(folder)?;
+        }
+    }
+    File::open(directory)?.sync_all()
+}
+
 /// Whether the directory has files of a data lane. Metadata files do not count, because they may be an unfinished copy.
-fn holds_data_lanes(directory: &Path) -> bool {
+pub(super) fn holds_data_lanes(directory: &Path) -> bool {
     let mut names =
         ["lanes", MANIFESTS].into_iter().flat_map(|folder| names_in(&directory.join(folder)));
     names.any(|name| name != "0" && name != "0.manifest")

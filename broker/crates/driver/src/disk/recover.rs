@@ -200,6 +200,10 @@ impl Recovery {
                 number: if is_single { STANDALONE } else { number },
             };
             convert(&survivor.paths, &survivor.holder, survivor.identity, &role)?;
+            survivor
+                .paths
+                .iter()
+                .try_for_each(|path| super::ownership::chown_to_broker_user(path))?;
         }
         Ok(mended)
     }

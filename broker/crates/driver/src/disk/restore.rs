@@ -14,7 +14,7 @@ use corelog_base::io::bucket::{BucketErrorKind, BucketResult};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_object_store::{Location, Worker};
-use corelog_protocol::ids::{ClusterId, Incarnation};
+use corelog_protocol::ids::{ClusterId, Incarnation, Offset, TopicId};
 use corelog_protocol::message::DISKS_MAX;
 use corelog_remote_log::point::{self, ListedPoint};
 use corelog_remote_log::{Bucket, PendingRequest};
@@ -23,7 +23,9 @@ use corelog_restore::{
     describe_defects,
 };
 
+use super::directories::holds_data_lanes;
 use super::identity::{self, Identity, Origin, STANDALONE};
+use super::ownership;
 use super::recover::{METADATA_FILE, write_durably};
 use crate::broker::random_u128;
 use crate::config::ConfigError;
@@ -45,8 +47,11 @@ pub struct Restore {
     pub url: String,
     /// The data directories to fill. The metadata is written to the first one.
     pub directories: Vec<PathBuf>,
+    /// The new cluster's id. If `None`, it is chosen at random.
+    pub cluster: Option<ClusterId>,
     pub point: PointChoice,
     pub topic: Option<String>,
+    pub topic_id: Option<TopicId>,
     pub mode: Mode,
     pub accepts_loss: bool,
     pub reuses_offsets: bool,
@@ -73,16 +78,17 @@ impl Restore {
         let directories = self.directories.iter().map(|path| make_directory(path));
         let directories = directories.collect::<Result<Vec<_>, _>>()?;
         let _locks = directories.iter().map(lock).collect::<Result<Vec<_>, _>>()?;
-        begin(&directories)?;
+        begin(&directories, &self.marker())?;
 
         let request = Request {
             url: self.url.as_str().into(),
             point: self.point,
             topic: self.topic.clone(),
+            topic_id: self.topic_id,
             mode: self.mode,
             accepts_loss: self.accepts_loss,
             reuses_offsets: self.reuses_offsets,
-            cluster: ClusterId(random_u128()),
+            cluster: self.cluster.unwrap_or_else(|| ClusterId(random_u128())),
             incarnation: Incarnation(random_u128() as u64),
             directory_count: directories.len() as u16,
             now: wall_now(),
@@ -95,7 +101,44 @@ impl Restore {
             restored.map_err(|error| StartError::Runtime { sentence: error.to_string() })?;
 
         finish(&directories, &request, &restored)?;
+        directories.iter().try_for_each(|directory| ownership::chown_to_broker_user(directory))?;
         Ok(restored)
+    }
+
+    /// Lets [`Self::run`] replace the files of a stopped broker that has never been part of a cluster.
+    pub(crate) fn discard_empty_broker(&self) -> Result<(), StartError> {
+        let has_data =
+            |directory: &&PathBuf| holds_data_lanes(directory) && !self.has_marked(directory);
+        if let Some(directory) = self.directories.iter().find(has_data) {
+            return Err(not_empty(directory));
+        }
+        self.directories.iter().try_for_each(|directory| mark_unfinished(directory, &self.marker()))
+    }
+
+    /// Whether an earlier attempt at a restore with this cluster id was interrupted.
+    pub(crate) fn is_interrupted(&self) -> bool {
+        self.directories.iter().any(|directory| self.has_marked(directory))
+    }
+
+    /// Removes the files of an interrupted attempt.
+    pub(crate) fn abandon(&self) -> Result<(), StartError> {
+        for directory in self.directories.iter().filter(|directory| self.has_marked(directory)) {
+            let _lock = lock(directory)?;
+            let cleared = clear(directory)
+                .and_then(|()| File::open(directory)?.sync_all())
+                .and_then(|()| fs::remove_file(directory.join(UNFINISHED_FILE)));
+            cleared.map_err(|error| StartError::directory(directory, "prepare", error))?;
+        }
+        Ok(())
+    }
+
+    fn has_marked(&self, directory: &Path) -> bool {
+        fs::read_to_string(directory.join(UNFINISHED_FILE)).is_ok_and(|text| text == self.marker())
+    }
+
+    /// The content of [`UNFINISHED_FILE`]. It tells a restore from the settings apart from one by `corelogd restore`.
+    fn marker(&self) -> String {
+        self.cluster.map(|cluster| format!("{:032x}", cluster.0)).unwrap_or_default()
     }
 }
 
@@ -117,7 +160,7 @@ pub fn list_points(url: &str) -> Result<Vec<ListedPoint>, StartError> {
     Ok(points)
 }
 
-pub(super) fn wall_now() -> Wall {
+pub(crate) fn wall_now() -> Wall {
     Wall(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as i64)
 }
 
@@ -127,7 +170,7 @@ fn check_url(url: &str, directories: &[PathBuf]) -> Result<(), ConfigError> {
 }
 
 /// Runs a bucket operation to completion.
-pub(super) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
+pub(crate) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
     let worker = Worker::new(Vec::new(), || {});
     let copy = |pending: &PendingRequest| (pending.url.clone(), pending.request.clone());
     let has_failed = |result: &BucketResult| {
@@ -152,7 +195,7 @@ pub(super) fn run<T>(bucket: &Bucket, work: impl Future<Output = T>) -> T {
 }
 
 /// Marks the directories as unfinished, and removes the files left by an earlier attempt.
-fn begin(directories: &[PathBuf]) -> Result<(), StartError> {
+fn begin(directories: &[PathBuf], marker: &str) -> Result<(), StartError> {
     let is_marked = |directory: &Path| directory.join(UNFINISHED_FILE).exists();
     let broker_of = |directory: &Path| Some(identity::read(directory).ok()??.broker);
 
@@ -165,21 +208,32 @@ fn begin(directories: &[PathBuf]) -> Result<(), StartError> {
         let entries = entries_of(directory)
             .map_err(|error| StartError::directory(directory, "read", error))?;
         if !is_own && !entries.is_empty() {
-            let sentence =
-                format!("{} is not empty: restore into new data directories.", directory.display());
-            return Err(ConfigError(sentence).into());
+            return Err(not_empty(directory));
         }
     }
 
     let failed = |directory: &Path, error| StartError::directory(directory, "prepare", error);
-    for directory in directories {
-        let marked = File::create(directory.join(UNFINISHED_FILE))
-            .and_then(|_| File::open(directory)?.sync_all());
-        marked.map_err(|error| failed(directory, error))?;
-    }
+    directories.iter().try_for_each(|directory| mark_unfinished(directory, marker))?;
     directories
         .iter()
         .try_for_each(|directory| clear(directory).map_err(|error| failed(directory, error)))
+}
+
+fn not_empty(directory: &Path) -> StartError {
+    let directory = directory.display();
+    ConfigError(format!("{directory} is not empty: restore into new data directories.")).into()
+}
+
+fn mark_unfinished(directory: &Path, marker: &str) -> Result<(), StartError> {
+    let path = directory.join(UNFINISHED_FILE);
+    if fs::read_to_string(&path).is_ok_and(|text| text == marker) {
+        return Ok(());
+    }
+    let marked = fs::create_dir_all(directory)
+        .and_then(|()| fs::write(&path, marker))
+        .and_then(|()| File::open(&path)?.sync_all())
+        .and_then(|()| File::open(directory)?.sync_all());
+    marked.map_err(|error| StartError::directory(directory, "prepare", error))
 }
 
 /// A directory's entries, excluding the one entry that a freshly created file system contains.
@@ -250,7 +304,7 @@ fn full_report(restored: &Restored) -> String {
     for topic in restored.metadata.topics().values() {
         for (index, (id, _)) in topic.partitions().enumerate() {
             let end = restored.partitions.get(&id).map_or(0, |bounds| bounds.next_offset.0);
-            let first_new = end + restored.offset_jumps.offsets_in(topic);
+            let first_new = restored.offset_jumps.range(topic, Offset(end)).end;
             text += &format!("{} {index} {end} {first_new}\n", topic.name);
         }
     }

@@ -54,6 +54,8 @@ pub enum Command {
     Located(Vec<(BrokerId, SocketAddr)>),
     /// The data directories' age counter has increased.
     Aged(u32),
+    /// Brokers that are all empty may form a new cluster.
+    PermitFounding,
     ClockAhead(std::time::Duration),
     Delays(crate::Delays),
     /// Free bytes of each data directory.

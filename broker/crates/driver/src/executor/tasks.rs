@@ -159,6 +159,7 @@ fn execute(core: &Rc<Core>, command: Command, accept_config: AcceptConfig) {
         Command::DirectoryLost(directory) => core.deliver(Event::DirectoryLost { directory }),
         Command::ClockAhead(time) => crate::disk::delays::CLOCK_AHEAD.set(time),
         Command::Delays(delays) => crate::disk::delays::DELAYS.set(delays),
+        Command::PermitFounding => core.deliver(Event::FoundingPermitted),
         Command::Aged(age) => core.deliver(Event::DirectoriesAged { age }),
         Command::Status(reply) => {
             core.with(|inner| inner.inspect(&reply, |it, now, memory| it.status(now, memory)))

@@ -3,6 +3,7 @@
 //! Start reading at `start`, which runs before any executor.
 
 pub mod audit;
+pub mod empty_start;
 pub mod fatal;
 pub(crate) mod housekeeping;
 pub mod log_queue;

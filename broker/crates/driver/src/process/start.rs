@@ -139,6 +139,7 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
         accepts_lost_files: config.accepts_lost_files,
         may_copy_metadata: config.cluster.brokers.len() >= 3,
         has_key: keyring.is_some(),
+        awaits_restore: config.bucket.restore,
     };
     let addresses = name_resolution::resolve(&config.cluster, resources.address)?;
     let (identity, directories) =
@@ -276,7 +277,7 @@ fn make_private(directory: &Path) {
 }
 
 /// Refuses a directory that looks new only because its disk is not mounted.
-fn check_mounted(path: &Path) -> Result<(), StartError> {
+pub(super) fn check_mounted(path: &Path) -> Result<(), StartError> {
     let tables = (fs::read_to_string("/etc/fstab"), fs::read_to_string("/proc/self/mounts"));
     let (Ok(fstab), Ok(mounts)) = tables else { return Ok(()) };
     match file_watch::missing_mount(path, &fstab, &mounts) {

@@ -68,7 +68,7 @@ pub enum StartError {
     #[error(
         "Data directory {path} is outdated: this broker's other directories are newer. Remove it \
          from `data`, so that its replicas are rebuilt. If it has the last replica of a lane, \
-         start once with --accept-lost-files; if it has the metadata, see `corelogd recover`."
+         start once with --accept-loss; if it has the metadata, see `corelogd recover`."
     )]
     OutdatedCopy { path: PathBuf },
     /// An empty directory may be the mount point of the missing disk.
@@ -83,7 +83,7 @@ pub enum StartError {
     /// The operator did not pass all of the broker's directories to a recovery.
     #[error(
         "Disk {disk} of broker {broker} is not among the directories: name all of them. If that disk \
-         is lost, give its lanes up with --accept-lost-files."
+         is lost, give its lanes up with --accept-loss."
     )]
     DiskNotNamed { broker: u32, disk: u16 },
     #[error(

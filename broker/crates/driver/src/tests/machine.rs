@@ -345,6 +345,7 @@ impl Machine for TestMachine {
             | Event::CoreSampled(_)
             | Event::DriverCounted { .. }
             | Event::DirectoriesAged { .. }
+            | Event::FoundingPermitted
             | Event::JournalLost { .. }
             | Event::DirectoryLost { .. } => {}
         }

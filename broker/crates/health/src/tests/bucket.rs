@@ -99,14 +99,18 @@ fn damaged_bucket_is_critical_until_the_loss_is_accepted() {
 }
 
 #[test]
-fn lost_claim_is_a_finding_until_an_operator_detaches_the_bucket() {
+fn detached_bucket_ends_a_lost_claim_and_is_reported_until_its_points_would_expire() {
     let mut rig = Rig::with_bucket();
     rig.change(BucketChange::Superseded { generation: 1, by: Successor::Claim { generation: 2 } });
     assert_eq!(rig.after(1), "cluster_superseded");
     assert_eq!(rig.evaluator.reply().state(), "critical");
 
     rig.change(BucketChange::Detach);
-    assert_eq!(rig.after(1), "");
+    assert_eq!(rig.after(1), "bucket_read_only");
+    assert!(rig.summary().contains("is detached"));
+
+    rig.facts.now.wall.0 += 8 * 24 * 3_600_000;
+    assert!(!rig.after(60).contains("bucket_read_only"));
 }
 
 #[test]

@@ -46,6 +46,7 @@ impl Rig {
         let facts = ClusterFacts {
             now: Now { monotonic: Monotonic(0), wall: Wall(0) },
             me: ids[0],
+            bucket_url: String::new(),
             own_record: BrokerRecord::for_test(ids[0], 1),
             view: Arc::new(View::new(ids[0], state, 0, Vec::new())),
             membership,

@@ -74,7 +74,7 @@ pub(super) fn heartbeat_response(
     let assignment = reply.assignment.map(|topics| {
         let topics =
             topics.into_iter().map(|topic| ConsumerGroupHeartbeatResponseTopicPartitions {
-                topic_id: ids::topic_uuid(broker.identity().cluster, topic.id),
+                topic_id: ids::uuid_of(broker.identity().cluster, topic.id, topic.renames),
                 partitions: topic.indexes.into_iter().map(u32::cast_signed).collect(),
             });
         ConsumerGroupHeartbeatResponseAssignment { topic_partitions: topics.collect() }
@@ -223,7 +223,7 @@ pub(super) fn describe_assignment(
     topics: Vec<AssignedTopic>,
 ) -> ConsumerGroupDescribeResponseAssignment {
     let topics = topics.into_iter().map(|topic| ConsumerGroupDescribeResponseTopicPartitions {
-        topic_id: ids::topic_uuid(broker.identity().cluster, topic.id),
+        topic_id: ids::uuid_of(broker.identity().cluster, topic.id, topic.renames),
         topic_name: topic.name,
         partitions: topic.indexes.into_iter().map(u32::cast_signed).collect(),
     });

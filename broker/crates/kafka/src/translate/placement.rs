@@ -142,7 +142,7 @@ impl Cluster {
     }
 
     pub fn uuid_of(&self, topic: &Topic) -> Uuid {
-        ids::topic_uuid(self.broker.identity().cluster, topic.id)
+        ids::topic_uuid(self.broker.identity().cluster, topic)
     }
 
     /// The lane and the placement of one partition.

@@ -105,7 +105,7 @@ pub(super) async fn create_topics(
                 answer.configs = Some(created_configs(broker, view, &new.configs));
             }
             if let Some(id) = *id {
-                answer.topic_id = ids::topic_uuid(broker.identity().cluster, id);
+                answer.topic_id = ids::uuid_of(broker.identity().cluster, id, 0);
                 warn_of_missing_replicas(topic, answer.replication_factor);
             }
         }
@@ -272,7 +272,11 @@ pub(super) async fn delete_topics(
         match (&topic.name, topic.topic_id != Uuid::default()) {
             (Some(name), false) => {
                 broker.topic_by_name(view, Operation::Delete, name).map_err(Failure::of_lookup)?;
-                Ok(AdminRequest::call(TopicDelete { name: name.clone(), timeout_ms: 0 }))
+                Ok(AdminRequest::call(TopicDelete {
+                    name: name.clone(),
+                    timeout_ms: 0,
+                    purge: false,
+                }))
             }
             (None, true) => match broker.topic_by_uuid(view, Operation::Delete, topic.topic_id) {
                 Ok(found) => Ok(AdminRequest::TopicDeleteById(found.id)),
@@ -283,18 +287,17 @@ pub(super) async fn delete_topics(
     };
     let results = make_changes(broker, topics.iter().map(deletion)).await;
 
-    let name_of =
-        |id: TopicId| Some(view.as_ref().ok()?.state().topic_with_id(id)?.name.to_string());
+    let topic_of = |id: TopicId| view.as_ref().ok()?.state().topic_with_id(id);
     let mut response = DeleteTopicsResponse::default();
     for (topic, result) in topics.into_iter().zip(results) {
-        let deleted = result.as_ref().ok().copied().flatten();
+        let deleted = result.as_ref().ok().copied().flatten().and_then(topic_of);
         let (mut error_code, error_message) = error_of(result);
         if topic.name.is_none() && error_code == KafkaError::UNKNOWN_TOPIC_OR_PARTITION {
             error_code = KafkaError::UNKNOWN_TOPIC_ID;
         }
         response.responses.push(DeleteTopicsResponseDeletableTopicResult {
-            name: topic.name.or_else(|| name_of(deleted?)),
-            topic_id: deleted.map_or(topic.topic_id, |id| ids::topic_uuid(cluster, id)),
+            name: topic.name.or_else(|| Some(deleted?.name.to_string())),
+            topic_id: deleted.map_or(topic.topic_id, |deleted| ids::topic_uuid(cluster, deleted)),
             error_code,
             error_message,
         });

@@ -38,13 +38,14 @@ impl BucketNeeds {
         let listed = image.partition(partition.id);
 
         // The remote log is never compacted, so it may still hold a value that one of these tombstones deletes.
-        if listed.remote_log_end > partition.log_start {
+        if listed.remote_log_end > partition.restorable_start() {
             return true;
         }
 
         // Keep the tombstones until they are backed up. If the backup had a value but not its tombstone, a restore
         // would bring the deleted key back (I30).
-        let is_backed_up = listed.end.max(partition.log_start) >= end && image.renewal.is_none();
+        let is_backed_up =
+            listed.end.max(partition.restorable_start()) >= end && image.renewal.is_none();
         self.may_write && (self.is_uploading || !is_backed_up)
     }
 }

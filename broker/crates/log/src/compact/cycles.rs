@@ -20,7 +20,7 @@
 //! lane that accumulates too many ranges purges early, even in partitions that are not compacted. Such a purge also
 //! uses the `Purging` state.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Offset, PartitionId};
@@ -30,6 +30,7 @@ use super::bucket::BucketNeeds;
 use super::progress::Progress;
 use crate::format::checkpoint::CheckpointImage;
 use crate::format::housekeeping::{CompactionOffset, HousekeepingImage, Tombstones};
+use crate::format::transactions::StoredRange;
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
 use crate::step::{Compaction, LogConfig, Thinning};
@@ -275,6 +276,14 @@ pub fn move_compaction_offsets(
         compactions: std::mem::replace(&mut image.housekeeping.compactions, compaction_offsets),
         ..Default::default()
     };
+    // A purge starts at the log start offset, so it leaves the aborted records that are kept for the next restore point.
+    let log_starts: BTreeMap<_, _> =
+        image.partitions.iter().map(|state| (state.partition, state.log_start)).collect();
+    let is_trimmed = |range: &StoredRange| {
+        let start = bucket.image.as_ref().and_then(|tier| tier.restorable_start(range.partition));
+        let log_start = log_starts.get(&range.partition.0);
+        start.zip(log_start).is_some_and(|(start, log_start)| start.max(range.first).0 < *log_start)
+    };
     image.transactions.aborted.retain(|range| {
         let stage = |compaction_offsets: &HousekeepingImage| {
             compaction_offsets
@@ -285,7 +294,7 @@ pub fn move_compaction_offsets(
             // The purge is complete, so no replica has aborted records below `end`. An aborted range is still needed
             // only if it extends to `end` or beyond, or if its records have been uploaded but its marker has not.
             Some(Tombstones::Purging { end, .. }) if stage(&old) != stage(&image.housekeeping) => {
-                range.last.0 >= end || bucket.needs_range(range)
+                range.last.0 >= end || bucket.needs_range(range) || is_trimmed(range)
             }
             _ => true,
         }

@@ -3,7 +3,8 @@
 //!
 //! `crc u32 | version u32 | rkyv image`. The CRC is verified first, and then bytecheck validates the rkyv image.
 //! Version 6 adds a u32 length and the lane's transactions before the image. Version 7 adds another length and the
-//! owner accounts after the transactions. Version 8 adds a third length and the tiered storage state.
+//! owner accounts after the transactions. Version 8 adds a third length and the tiered storage state. Version 9
+//! adds a fourth length and the offset jumps, and its tiered storage state may be empty.
 //!
 //! A checksum does not stop forged bytes, so the decoder also checks that values are in the range that a broker would
 //! write.
@@ -15,6 +16,7 @@ use rkyv::util::AlignedVec;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
 
 use super::housekeeping::{ClockStep, HousekeepingImage, Tombstones};
+use super::jumps::JumpsImage;
 use super::owners::OwnersImage;
 use super::producers::ProducersImage;
 use super::tier::TierImage;
@@ -28,6 +30,8 @@ const VERSION_WITH_TRANSACTIONS: u32 = 6;
 const VERSION_WITH_OWNERS: u32 = 7;
 /// The version that a lane writes once it has had tiered storage.
 const VERSION_WITH_TIER: u32 = 8;
+/// The version that a lane writes once a restore or a recovery has listed offset jumps.
+const VERSION_WITH_JUMPS: u32 = 9;
 /// Upper bounds on the body size in bytes: the fixed part, per partition, and per epoch.
 pub const CHECKPOINT_FIXED_BYTES: usize = 136;
 pub const CHECKPOINT_PARTITION_BYTES: usize = 24;
@@ -116,7 +120,14 @@ pub fn encode(image: &CheckpointImage) -> Vec<u8> {
     };
     // The oldest version that can hold the state is written, so that older brokers can still read
     // it.
-    if let Some(tier) = &image.housekeeping.tier {
+    let HousekeepingImage { tier, jumps, .. } = &image.housekeeping;
+    if !jumps.is_empty() {
+        body.extend_from_slice(&VERSION_WITH_JUMPS.to_le_bytes());
+        put_section(&mut body, &image.transactions.encode());
+        put_section(&mut body, &owners.encode());
+        put_section(&mut body, &tier.as_deref().map(TierImage::encode).unwrap_or_default());
+        put_section(&mut body, &jumps.encode());
+    } else if let Some(tier) = tier {
         body.extend_from_slice(&VERSION_WITH_TIER.to_le_bytes());
         put_section(&mut body, &image.transactions.encode());
         put_section(&mut body, &owners.encode());
@@ -158,7 +169,7 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
     let mut rest = &body[8..];
     let transactions = match version {
         VERSION => TransactionsImage::default(),
-        VERSION_WITH_TRANSACTIONS..=VERSION_WITH_TIER => {
+        VERSION_WITH_TRANSACTIONS..=VERSION_WITH_JUMPS => {
             TransactionsImage::decode(take_section(&mut rest)?).ok()?
         }
         _ => return None,
@@ -168,8 +179,15 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
         _ => OwnersImage::default(),
     };
     let tier = match version {
-        VERSION_WITH_TIER => Some(Arc::new(TierImage::decode(take_section(&mut rest)?).ok()?)),
+        VERSION_WITH_TIER.. => match take_section(&mut rest)? {
+            [] if version == VERSION_WITH_JUMPS => None,
+            section => Some(Arc::new(TierImage::decode(section).ok()?)),
+        },
         _ => None,
+    };
+    let jumps = match version {
+        VERSION_WITH_JUMPS => JumpsImage::decode(take_section(&mut rest)?).ok()?,
+        _ => JumpsImage::default(),
     };
 
     // rkyv needs aligned bytes, but the preceding sections can have any length.
@@ -179,6 +197,7 @@ pub fn decode(body: &[u8]) -> Option<CheckpointImage> {
     image.transactions = transactions.with_owners(&owners.transactions);
     image.producers.owners = owners.producers;
     image.housekeeping.tier = tier;
+    image.housekeeping.jumps = jumps;
 
     let is_possible = image.partitions.iter().all(PartitionImage::is_possible)
         && image.producers.is_possible()

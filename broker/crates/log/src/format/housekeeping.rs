@@ -9,6 +9,7 @@ use corelog_protocol::ids::{Lsn, PartitionId};
 use rkyv::{Archive, Deserialize, Serialize};
 
 use super::POSITION_MAX;
+use super::jumps::JumpsImage;
 use super::tier::TierImage;
 
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
@@ -22,6 +23,8 @@ pub struct HousekeepingImage {
     /// The lane's tiered storage state, or `None` if the lane has never had a bucket.
     #[rkyv(with = rkyv::with::Skip)]
     pub tier: Option<Arc<TierImage>>,
+    #[rkyv(with = rkyv::with::Skip)]
+    pub jumps: JumpsImage,
 }
 
 /// A jump in the append times, caused by a change to the leader's clock.
@@ -90,6 +93,7 @@ impl HousekeepingImage {
         self.clock_steps.len() * size_of::<ArchivedClockStep>()
             + self.compactions.len() * size_of::<ArchivedCompactionOffset>()
             + self.tier.as_deref().map_or(0, TierImage::bytes_bound)
+            + self.jumps.bytes_bound()
     }
 
     pub fn is_possible(&self) -> bool {

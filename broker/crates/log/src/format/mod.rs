@@ -19,6 +19,7 @@ pub mod footer;
 pub mod header_repair;
 pub mod housekeeping;
 pub mod journal;
+pub mod jumps;
 pub mod log_start;
 pub mod manifest;
 pub mod name;

@@ -28,6 +28,12 @@ const SKIPPED_MARK: PartitionId = PartitionId(u32::MAX);
 const HOLE_MARK: PartitionId = PartitionId(u32::MAX - 1);
 const HOLE_BYTES: usize = 24;
 const HOLES_MAX: usize = 4_096;
+/// The sentinel partition id that marks `TierImage::restorable_starts`.
+const RESTORABLE_MARK: PartitionId = PartitionId(u32::MAX - 2);
+const RESTORABLE_BYTES: usize = 12;
+
+/// The restorable start of each partition. It is 0 for a partition that is not listed.
+pub type RestorableStarts = BTreeMap<PartitionId, Offset>;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct TierImage {
@@ -47,9 +53,12 @@ pub struct TierImage {
     /// The object numbers that the lane has skipped. Empty before cluster version 4.
     pub skipped: SkippedNumbers,
     /// Offset ranges that are missing from the remote log because the cleaner removed them before they were uploaded.
-    /// Each range falls between two packs, so without this list a repair would mistake the range for a lost pack. The
+    /// Without this list, a repair would mistake such a range for a lost pack or a lost transaction marker. The
     /// map goes from the partition and first offset to the end offset.
     pub holes: BTreeMap<(PartitionId, Offset), Offset>,
+    /// The offsets from which trimmed and expired records are kept for the next restore point (`tier/trims.rs`). `None`
+    /// if such records are freed at once, which is so before cluster version 5 and while the bucket is read-only.
+    pub restorable_starts: Option<RestorableStarts>,
 }
 
 /// The state of the lane's current backup.
@@ -112,12 +121,13 @@ fields!(TierImage {
     history_bytes,
     partitions(read_partitions, write_partitions),
     skipped(read_later, write_later),
-    holes(read_later, write_later)
+    holes(read_later, write_later),
+    restorable_starts(read_later, write_later)
 } if |image| image.uploaded_end.0 <= POSITION_MAX && image.number() < POSITION_MAX);
 
 type ByPartition = BTreeMap<PartitionId, TierPartition>;
 
-/// Together with `write_later`, leaves a field out of the main encoding. The fields added in cluster version 4 are
+/// Together with `write_later`, leaves a field out of the main encoding. The fields added since cluster version 4 are
 /// stored after the main encoding, so that the main encoding stays byte-compatible with release 0.4.0.
 fn read_later<T: Default>(_: &mut Reader<'_>) -> Result<T, DecodeError> {
     Ok(T::default())
@@ -153,10 +163,21 @@ impl TierImage {
         self.partitions.get(&partition).copied().unwrap_or_default()
     }
 
+    /// The offset from which a partition's records are kept for the next restore point, even below its log start.
+    pub fn restorable_start(&self, partition: PartitionId) -> Option<Offset> {
+        let starts = self.restorable_starts.as_ref()?;
+        Some(starts.get(&partition).copied().unwrap_or_default())
+    }
+
     pub fn add_hole(&mut self, partition: PartitionId, offsets: Range<Offset>) {
         if !offsets.is_empty() && self.holes.len() < HOLES_MAX {
             self.holes.insert((partition, offsets.start), offsets.end);
         }
+    }
+
+    /// Whether a hole within a pack may be listed. Half of the list is kept for the holes between packs.
+    pub fn has_spare_holes(&self) -> bool {
+        self.holes.len() < HOLES_MAX / 2
     }
 
     pub fn holes_of(&self, partition: PartitionId) -> Vec<Range<Offset>> {
@@ -176,6 +197,10 @@ impl TierImage {
             + PARTITION_BYTES * self.partitions.len()
             + SKIP_BYTES * self.skipped.0.len()
             + HOLE_BYTES * self.holes.len()
+            + self
+                .restorable_starts
+                .as_ref()
+                .map_or(0, |starts| RESTORABLE_BYTES * (1 + starts.len()))
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
@@ -194,6 +219,10 @@ impl TierImage {
             writer.put(&HOLE_MARK);
             writer.put(&(*start, *next));
         }
+        if let Some(starts) = &self.restorable_starts {
+            writer.put(&RESTORABLE_MARK);
+            writer.put(&Vec::from_iter(starts.clone()));
+        }
         writer.finish()
     }
 
@@ -201,10 +230,14 @@ impl TierImage {
         let (_, mut reader) = Reader::new(bytes, FORMAT)?;
         let mut image: Self = reader.get()?;
         // The main encoding is followed by items, each prefixed with a partition id. A real id is followed by that
-        // partition's `evicted_times`. The two sentinel ids mark the other kinds of item.
+        // partition's `evicted_times`. The sentinel ids mark the other kinds of item.
         while !reader.is_at_end() {
             match reader.get()? {
                 HOLE_MARK => _ = image.holes.insert(reader.get()?, reader.get()?),
+                RESTORABLE_MARK => {
+                    let starts: Vec<(PartitionId, Offset)> = reader.get()?;
+                    image.restorable_starts = Some(starts.into_iter().collect());
+                }
                 SKIPPED_MARK => image.skipped.0 = reader.get()?,
                 id => {
                     image.partitions.get_mut(&id).ok_or(DecodeError)?.evicted_times =

@@ -3,6 +3,8 @@
 //! A lane checkpoint can also carry a clock step, which records a jump in the leader's wall clock so that older records
 //! keep their true age.
 
+use std::ops::Range;
+
 use corelog_base::limits::BODY_BYTES_HARD;
 use corelog_protocol::entry::{EntryKind, entry_bytes};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
@@ -37,6 +39,20 @@ impl CheckpointHandler<'_> {
         tail.transactions.drop_expired(partitions);
         let mut image = tail.checkpoint_image(partitions, producers);
         proposal.apply_to(&mut image);
+        self.append(io, image, None)
+    }
+
+    /// Appends a lane checkpoint that lists these offset jumps. Returns `None` if the log has no space.
+    pub fn append_jumps(
+        &mut self,
+        io: &mut Io<'_>,
+        jumps: &[(PartitionId, Range<Offset>)],
+    ) -> Option<Lsn> {
+        let Appender { tail, partitions, producers, .. } = &self.appender;
+        let mut image = tail.checkpoint_image(partitions, producers);
+        for (partition, jump) in jumps {
+            image.housekeeping.jumps.add(*partition, jump.clone());
+        }
         self.append(io, image, None)
     }
 
@@ -154,6 +170,7 @@ impl CheckpointHandler<'_> {
         // those records. Loading the checkpoint's transactions drops the ranges on this replica too.
         tail.transactions.load(&image.transactions);
         tail.housekeeping = image.housekeeping;
+        partitions.follow_restorable_starts(tail.housekeeping.tier.as_deref(), false);
         self.starts.announce_local_starts(partitions, tail, lsn);
     }
 }

@@ -4,6 +4,8 @@
 //! There are two kinds of decision. The compaction offsets say how far replicas may compact each partition, and the
 //! tiering state records what is uploaded. A segment is uncovered if it extends beyond the latest lane checkpoint.
 
+use std::sync::Arc;
+
 use corelog_base::io::time::Monotonic;
 
 use crate::compact::{BucketNeeds, CyclePlanner, move_compaction_offsets};
@@ -11,7 +13,7 @@ use crate::format::checkpoint::CheckpointImage;
 use crate::format::housekeeping::CompactionOffset;
 use crate::state::clock::IDLE_MS_MAX;
 use crate::step::Common;
-use crate::tier::{LogView, NextImage, Uploader, next_tier_image};
+use crate::tier::{FreedEarly, LogView, NextStarts, Uploader, next_starts};
 
 pub struct Proposal {
     compactions: Vec<CompactionOffset>,
@@ -19,8 +21,8 @@ pub struct Proposal {
     bucket: BucketNeeds,
     /// The lane's time, in ms since the Unix epoch.
     time: i64,
-    /// See [`NextImage`].
-    pub awaits_root_check: bool,
+    /// Trimmed records that this checkpoint frees although no restore point has them.
+    pub freed_early: Option<FreedEarly>,
 }
 
 impl Proposal {
@@ -33,8 +35,11 @@ impl Proposal {
     ) -> Self {
         // Tiering is decided first, since compaction must keep whatever the bucket still lacks.
         let config = &common.config;
-        let NextImage { image, awaits_root_check } =
-            next_tier_image(uploader, common, log, time, now);
+        let NextStarts { starts, freed_early } = next_starts(uploader, common, log, now);
+        let mut image = uploader.proposed().or(log.tail.housekeeping.tier.as_ref()).cloned();
+        if let Some(image) = image.as_mut().filter(|image| image.restorable_starts != starts) {
+            Arc::make_mut(image).restorable_starts = starts;
+        }
         let bucket = BucketNeeds {
             image,
             // If a lane has tiering state but its config has no bucket access, the lane is merely running on outdated
@@ -45,12 +50,7 @@ impl Proposal {
 
         let LogView { compactor, tail, partitions, .. } = log;
         let planner = CyclePlanner { config, compactor, tail, bucket: &bucket, time, now };
-        Self {
-            compactions: planner.next_compaction_offsets(partitions),
-            bucket,
-            time,
-            awaits_root_check,
-        }
+        Self { compactions: planner.next_compaction_offsets(partitions), bucket, time, freed_early }
     }
 
     /// Whether the lane checkpoint would record a new decision, or allow the replicas to clean more segments.

@@ -52,7 +52,7 @@ pub enum ReplayError {
     /// A single-replica lane needs this file to get its newest entries back.
     #[error(
         "{} is missing, unreadable or an old copy, and lane {lane} has no other replica: put the file back and start again, or \
-         start once with --accept-lost-files to give up the records",
+         start once with --accept-loss to give up the records",
         path.relative
     )]
     Unreadable { lane: LaneId, path: DiskPath },

@@ -8,6 +8,7 @@ use std::ops::Range;
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 
 use crate::format::checkpoint::PartitionImage;
+use crate::format::tier::TierImage;
 use crate::state::tail::Tail;
 use crate::step::{PartitionBounds, Retention, Tiering};
 
@@ -86,12 +87,14 @@ pub struct Partition {
     pub log_start: Offset,
     /// Log start in the latest log start entry, which may not be committed yet.
     pub log_start_announced: Offset,
+    /// See [`Self::restorable_start`]. `None` if records are freed as soon as the log start offset passes them.
+    kept_from: Option<Offset>,
     pub tiering: Tiering,
     /// Records below this offset may be evicted from the disk, since the bucket has them.
     pub local_start: Offset,
     /// Local start in the latest lane checkpoint, which may not be committed yet.
     pub local_start_announced: Offset,
-    /// The range of offsets that are corrupt on the disks, and are therefore read from the remote log.
+    /// The range of offsets that are corrupt on the disks, and are therefore read from the bucket.
     pub corrupt: Option<Box<Range<Offset>>>,
     pub next_offset: Offset,
     pub high_watermark: Offset,
@@ -114,6 +117,7 @@ impl Partition {
             holds_state: id == id.queue_state(),
             log_start: Offset(0),
             log_start_announced: Offset(0),
+            kept_from: None,
             tiering: Tiering::Backup,
             local_start: Offset(0),
             local_start_announced: Offset(0),
@@ -144,12 +148,23 @@ impl Partition {
         self.is_in_bucket(offset) || self.corrupt_end(offset, tail).is_some()
     }
 
-    /// The end of the corrupt range that contains this offset, capped at the end of the remote log.
+    /// Returns the offset up to which the bucket can stand in for corrupt records from `start` on. Only one of the
+    /// remote log and the backup is used for them.
+    pub fn substitute_end(&self, start: Offset, tail: &Tail) -> Option<Offset> {
+        let listed = tail.housekeeping.tier.as_ref()?.partition(self.id);
+        // The backup may still have a value whose tombstone is gone. And a coordinator must not wait for the bucket.
+        let compaction = tail.housekeeping.compaction(self.id);
+        let has_tombstones =
+            compaction.is_none_or(|compaction| start.0 >= compaction.tombstone_end);
+        let uses_backup = start >= listed.remote_log_end && has_tombstones && !self.holds_state;
+        Some(if uses_backup { listed.end } else { listed.remote_log_end })
+    }
+
+    /// The end of the corrupt range that contains this offset, capped at what the bucket has.
     #[inline]
     pub fn corrupt_end(&self, offset: Offset, tail: &Tail) -> Option<Offset> {
         let corrupt = self.corrupt.as_ref()?;
-        let end =
-            corrupt.end.min(tail.housekeeping.tier.as_ref()?.partition(self.id).remote_log_end);
+        let end = corrupt.end.min(self.substitute_end(corrupt.start, tail)?);
         (corrupt.start.max(self.log_start)..end).contains(&offset).then_some(end)
     }
 
@@ -170,9 +185,21 @@ impl Partition {
         self.log_start.max(self.local_start_announced)
     }
 
+    /// The first offset that belongs in the next restore point. It lags behind the log start offset, so that a trim
+    /// can be undone (`tier/trims.rs`).
+    pub fn restorable_start(&self) -> Offset {
+        let kept_from = self.kept_from.filter(|_| !self.holds_state);
+        kept_from.map_or(self.log_start, |start| start.min(self.log_start))
+    }
+
+    /// Called on a follower when its leader has stopped keeping the records below this offset.
+    pub fn release_before(&mut self, start: Offset) {
+        self.kept_from = self.kept_from.map(|kept_from| kept_from.max(start));
+    }
+
     /// The disk need not keep the records below this offset, because they have expired or were evicted.
     pub fn expired_end(&self) -> u64 {
-        if self.deleted { u64::MAX } else { self.log_start.max(self.local_start).0 }
+        if self.deleted { u64::MAX } else { self.restorable_start().max(self.local_start).0 }
     }
 
     /// Estimates the expired bytes in a run of batches that covers `offsets` and has a total size of `bytes`. The
@@ -199,6 +226,8 @@ pub struct Partitions {
     /// recovery lost entries and cannot tell which partitions they belonged to.
     pub offset_floor: Offset,
     by_id: BTreeMap<PartitionId, u32>,
+    /// Whether new partitions keep their trimmed records for the next restore point.
+    keeps_trimmed: bool,
     /// Number of deleted partitions that have no data left. Checkpoints and footers no longer list such partitions.
     gone: usize,
 }
@@ -249,6 +278,17 @@ impl Partitions {
         }
     }
 
+    /// Applies the restorable starts of the latest lane checkpoint. They advance only once that checkpoint is committed.
+    pub fn follow_restorable_starts(&mut self, image: Option<&TierImage>, is_committed: bool) {
+        self.keeps_trimmed = image.is_some_and(|image| image.restorable_starts.is_some());
+        for partition in &mut self.list {
+            let start = image.and_then(|image| image.restorable_start(partition.id));
+            if is_committed || partition.kept_from.is_none() {
+                partition.kept_from = start.and(start.max(partition.kept_from));
+            }
+        }
+    }
+
     /// Forces the age of each partition's oldest batches to be looked up again, since the clock may have jumped.
     pub fn forget_ages(&mut self) {
         self.list.iter_mut().for_each(|partition| partition.expiry.oldest_time = None);
@@ -277,7 +317,8 @@ impl Partitions {
         let next = self.list.len() as u32;
         let at = *self.by_id.entry(id).or_insert(next);
         if at == next {
-            self.list.push(Partition::new(id));
+            let kept_from = self.keeps_trimmed.then_some(Offset(0));
+            self.list.push(Partition { kept_from, ..Partition::new(id) });
         }
         at
     }

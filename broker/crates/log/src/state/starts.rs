@@ -93,6 +93,7 @@ impl PendingStarts {
     /// Applies the local starts of a recovered log. As with recovered log starts, the cleaner does not act on them
     /// until all recovered entries are committed.
     pub fn on_recovered(&mut self, partitions: &mut Partitions, tail: &Tail) {
+        partitions.follow_restorable_starts(tail.housekeeping.tier.as_deref(), true);
         self.announce_local_starts(partitions, tail, Lsn(0));
         self.commit_local_starts(partitions, Lsn(u64::MAX));
     }
@@ -113,14 +114,15 @@ impl PendingStarts {
 }
 
 /// Encodes the leader's committed log starts and local starts. The leader sends them to a follower that has no disk
-/// space for the entries that announced them.
+/// space for the entries that announced them. The follower needs them only to free space, so a restorable start stands
+/// in for its log start offset.
 pub fn encode_committed(partitions: &Partitions, has_bucket: bool) -> Vec<u8> {
     let encode = |start_of: fn(&Partition) -> Offset| {
         let starts = partitions.existing().map(|partition| (partition.id, start_of(partition)));
         log_start::encode(starts.filter(|(_, start)| start.0 > 0))
     };
 
-    let mut body = encode(|partition| partition.log_start);
+    let mut body = encode(Partition::restorable_start);
     if has_bucket {
         body.extend(encode(|partition| partition.local_start));
     }
@@ -129,18 +131,21 @@ pub fn encode_committed(partitions: &Partitions, has_bucket: bool) -> Vec<u8> {
 
 /// Applies the result of [`encode_committed`] on the follower.
 pub fn adopt_committed(partitions: &mut Partitions, body: &[u8]) {
-    let mut adopt = |body, start_of: fn(&mut Partition) -> &mut Offset| {
+    let mut adopt = |body, advance: fn(&mut Partition, Offset)| {
         for (id, start) in log_start::decode(body).into_iter().flatten() {
             let Some(at) = partitions.find(id) else { continue };
             let partition = &mut partitions.list[at as usize];
             // The follower may be so far behind that the leader's start is beyond the follower's last record.
-            let start = start.min(partition.high_watermark);
-            let own = start_of(partition);
-            *own = start.max(*own);
+            advance(partition, start.min(partition.high_watermark));
         }
     };
 
     let (log_starts, local_starts) = log_start::split_first(body);
-    adopt(log_starts, |partition| &mut partition.log_start);
-    adopt(local_starts, |partition| &mut partition.local_start);
+    adopt(log_starts, |partition, start| {
+        partition.log_start = partition.log_start.max(start);
+        partition.release_before(start);
+    });
+    adopt(local_starts, |partition, start| {
+        partition.local_start = partition.local_start.max(start)
+    });
 }

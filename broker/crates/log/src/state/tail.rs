@@ -25,6 +25,8 @@ pub struct Tail {
     pub epochs: Epochs,
     /// Append time of the last entry, in ms since the Unix epoch. Decreases only at a recorded clock jump.
     pub append_time: i64,
+    /// The `append_time` that recovery found, before this process had appended anything.
+    pub recovered_append_time: i64,
     pub clock: LaneClock,
     /// The decisions in the latest lane checkpoint, which may not be committed yet.
     pub housekeeping: HousekeepingImage,
@@ -41,6 +43,7 @@ impl Tail {
             epoch: Epoch(0),
             epochs: Epochs::default(),
             append_time: 0,
+            recovered_append_time: 0,
             clock: LaneClock::default(),
             housekeeping: HousekeepingImage::default(),
             transactions: Transactions::default(),

@@ -81,6 +81,10 @@ pub struct BucketAccess {
     /// Whether roots may be repaired. A repair relies on certain formats for roots and lane checkpoints, so this is
     /// true only once all brokers can read those formats.
     pub may_repair: bool,
+    /// Whether trimmed records may be kept for the next restore point. True once all brokers can read that format.
+    pub may_keep_trimmed: bool,
+    /// The attempt that produced the newest restore point, if it is still known.
+    pub stored_attempt: Option<u64>,
     pub repair: Option<Arc<RepairRequest>>,
     /// Local retention for partitions that do not set their own, in ms.
     pub local_age_ms: u64,

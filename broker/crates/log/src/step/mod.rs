@@ -39,5 +39,5 @@ pub use nonces::SegmentNonces;
 pub use pace::{Pace, Priority};
 pub use producer_info::ProducerInfo;
 pub use requester::Requester;
-pub use settings::{FlushMethod, LogSettings};
+pub use settings::{BucketConfig, FlushMethod, LogSettings};
 pub use ticks::Ticks;

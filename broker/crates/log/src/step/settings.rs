@@ -10,6 +10,9 @@ use corelog_base::limits::{
 use corelog_protocol::message::RETENTION_MS_DEFAULT;
 use serde::{Deserialize, Serialize};
 
+/// Three days, so that a deletion on a Friday evening can still be undone on Monday.
+const DELETE_GRACE_MS_DEFAULT: u64 = 3 * 24 * 3_600_000;
+
 /// Settings for the on-disk log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -18,6 +21,8 @@ pub struct LogSettings {
     pub message_bytes_max: u32,
     /// Retention for new topics that do not specify one. 0 means unlimited.
     pub retention_ms: u64,
+    /// How long a deleted topic can be undeleted. 0 makes a deletion final.
+    pub delete_grace_ms: u64,
     /// Size of a segment file. The first segments of a lane are smaller.
     pub segment_bytes: u64,
     /// Maximum rate at which the scrub reads one disk, across all shards. 0 disables the scrub.
@@ -55,6 +60,7 @@ impl Default for LogSettings {
         Self {
             message_bytes_max: 0,
             retention_ms: RETENTION_MS_DEFAULT,
+            delete_grace_ms: DELETE_GRACE_MS_DEFAULT,
             segment_bytes: SEGMENT_BYTES_DEFAULT as u64,
             scrub_bytes_per_second: SCRUB_BYTES_DEFAULT,
             scrub_interval_ms: SCRUB_INTERVAL_MS_DEFAULT,
@@ -88,5 +94,23 @@ impl LogSettings {
     /// The operator's `max.message.bytes` for topics that do not set it. `None` means the built-in default.
     pub fn default_message_bytes_max(&self) -> Option<u32> {
         (self.message_bytes_max > 0).then_some(self.message_bytes_max)
+    }
+}
+
+/// The `[bucket]` table of a broker's configuration. The metadata has the cluster-wide settings of tiered storage.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BucketConfig {
+    /// The bucket that the cluster attaches if it has never had one. Empty for none.
+    pub url: String,
+    /// Whether brokers that are all empty restore the newest restore point in that bucket.
+    pub restore: bool,
+    /// Time in which the scrub reads the whole remote log once. 0 turns the scrub off.
+    pub scrub_interval_ms: u64,
+}
+
+impl Default for BucketConfig {
+    fn default() -> Self {
+        Self { url: String::new(), restore: false, scrub_interval_ms: 28 * 24 * 3_600_000 }
     }
 }

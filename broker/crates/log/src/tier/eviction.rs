@@ -1,88 +1,77 @@
 //! Evicts records from the local disks. The leader advances local starts in a lane checkpoint, and each replica's
 //! cleaner frees the space below them, just as it does below a log start offset. A record is evicted only once a
-//! committed root lists it (I27).
+//! committed root lists it, and the leader has just read it back from the bucket (I27).
 //!
 //! A partition's local start is its first offset on the disks. The local start advances past the partition's batches in
 //! a sealed segment when those batches are old enough, when they exceed the local size limit, or when a disk is low on
 //! space. Consumers then read them from the bucket.
 
-use std::sync::Arc;
+use std::ops::Range;
 
-use corelog_base::io::time::Monotonic;
+use corelog_base::io::time::Wall;
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
+use corelog_remote_log::OffsetRanges;
 
 use super::evicted_times;
-use super::uploader::Uploader;
 use super::view::LogView;
 use crate::format::tier::TierImage;
 use crate::state::partitions::Partition;
 use crate::step::{BucketAccess, Common, Tiering};
 
-/// The tiering state for the leader's next lane checkpoint. It includes an upload's result and any new local starts.
-#[derive(Default)]
-pub struct NextImage {
-    pub image: Option<Arc<TierImage>>,
-    /// Whether records are due for eviction, but must wait until the uploader has confirmed that the root still exists.
-    pub awaits_root_check: bool,
-}
-
-/// Computes the tiering state for the next lane checkpoint. `time` is the lane's time.
-pub fn next_tier_image(
-    uploader: &Uploader,
+/// Returns the offsets that should leave the disks now, for each partition that has any.
+pub fn due<'a>(
     common: &Common,
-    log: LogView<'_>,
-    time: i64,
-    now: Monotonic,
-) -> NextImage {
-    let Some(mut image) = uploader.proposed().or(log.tail.housekeeping.tier.as_ref()).cloned()
-    else {
-        return NextImage::default();
-    };
-
-    // Do not evict during an upload. The upload works on its own copy of the tiering state, and publishing that copy
-    // would revert the new local starts. Also do not evict if the tiering state refers to a different bucket, that is,
-    // one with a different `founder`.
-    let may_evict = |access: &&BucketAccess| {
-        access.may_evict && access.founder == image.founder && !uploader.is_uploading()
-    };
-    let Some(access) = common.config.bucket.as_ref().filter(may_evict) else {
-        return NextImage { image: Some(image), awaits_root_check: false };
-    };
-
+    log: LogView<'a>,
+    image: &'a TierImage,
+    access: &BucketAccess,
+    now: Wall,
+) -> impl Iterator<Item = (PartitionId, Range<Offset>)> + use<'a> {
     let forced_end = forced_eviction_end(common, log);
-    for partition in log.partitions.existing() {
-        let Tiering::Evicted { age_ms, bytes } = partition.tiering else { continue };
+    let local_age_ms = access.local_age_ms;
+
+    log.partitions.existing().filter_map(move |partition| {
+        let Tiering::Evicted { age_ms, bytes } = partition.tiering else { return None };
 
         // A record may be evicted only if it is in the remote log and its transaction has ended.
         let listed = image.partition(partition.id);
         let limit = listed.remote_log_end.min(log.tail.transactions.stable_end(partition));
-        let start = listed.local_start.max(partition.log_start);
+        let start = listed.local_start.max(partition.restorable_start());
         if limit <= start {
-            continue;
+            return None;
         }
 
-        let cutoff = time.saturating_sub_unsigned(age_ms.unwrap_or(access.local_age_ms));
-        let due = due_for_eviction(log, partition, cutoff, bytes, forced_end).min(limit);
-        if due > start {
-            // An object store may lose its newest objects. So records are evicted only if the leader has recently read
-            // or written the root, and has not found any object missing or damaged. See `trusts_root` for the exception
-            // when disk space is low.
-            if !uploader.trusts_root(common, log, now) {
-                return NextImage { image: Some(image), awaits_root_check: true };
-            }
-            let listed = Arc::make_mut(&mut image).partitions.entry(partition.id).or_default();
-            let times = evicted_times::after_eviction(log.segments, partition, listed, due);
-            listed.evicted_times = times.filter(|_| access.may_list_times);
-            listed.local_start = due;
-            listed.remote_log_end = listed.remote_log_end.max(due);
-            listed.end = listed.end.max(due);
-        }
+        let cutoff = now.0.saturating_sub_unsigned(age_ms.unwrap_or(local_age_ms));
+        let end = due_end(log, partition, cutoff, bytes, forced_end).min(limit);
+        (start < end).then_some((partition.id, start..end))
+    })
+}
+
+/// Advances the local starts in `image` past offsets that have been read back.
+pub fn evict(
+    log: LogView<'_>,
+    image: &mut TierImage,
+    access: &BucketAccess,
+    verified: OffsetRanges,
+) {
+    for (id, offsets) in verified.into_iter().filter(|(_, offsets)| !offsets.is_empty()) {
+        // The topic may have been deleted or altered during the read-back.
+        let is_evicted = |partition: &&Partition| {
+            !partition.deleted && matches!(partition.tiering, Tiering::Evicted { .. })
+        };
+        let (Some(partition), Some(listed)) =
+            (log.partitions.get(id).filter(is_evicted), image.partitions.get_mut(&id))
+        else {
+            continue;
+        };
+
+        let times = evicted_times::after_eviction(log.segments, partition, listed, offsets.end);
+        listed.evicted_times = times.filter(|_| access.may_list_times);
+        listed.local_start = offsets.end;
     }
-    NextImage { image: Some(image), awaits_root_check: false }
 }
 
 /// Returns the offset below which the partition's batches are due for eviction. Only sealed segments are considered.
-fn due_for_eviction(
+fn due_end(
     log: LogView<'_>,
     partition: &Partition,
     cutoff: i64,

@@ -2,7 +2,8 @@
 //! its disk. The log start offset keeps its meaning: a read below the local start is served from the bucket.
 //!
 //! ```text
-//! scan the log ─ packs ─ catalogs ─ root ─ lane checkpoint names the root ─ a later one moves local starts ─ cleaner
+//! scan the log ─ packs ─ catalogs ─ root ─ lane checkpoint names the root
+//!     … later: read the records back ─ lane checkpoint moves local starts ─ cleaner
 //! ```
 //! No append, election or local read waits for the bucket (I29). The worst that a deposed leader can do is leave unused
 //! objects behind.
@@ -16,7 +17,7 @@
 //! whole backup from the disk again. In the remote log, a repack rewrites packs, leaving out their dead records. If
 //! objects are lost, a repair builds a new root from the remaining objects and the disk.
 //!
-//! Read `uploader` first, then `scan` and `eviction`. `restore` builds segments from a restore point. Evicted records
+//! Read `uploader` first, then `scan`, `eviction` and `trims`. `restore` builds segments from a restore point. Evicted records
 //! are served by `read/bucket`, and expire in `retention/bucket.rs`.
 //!
 //! The `remote_log` crate defines the objects, and `broker/docs/internals/decisions/0038` gives the rationale.
@@ -27,12 +28,13 @@ mod eviction;
 mod repair;
 mod restore;
 mod scan;
+mod trims;
 mod uploader;
 mod usage;
 mod view;
 
-pub use eviction::{NextImage, next_tier_image};
-pub use restore::{LaneRestore, RestoreTarget, RestoredFile};
+pub use restore::{LaneRestore, RecordCounts, RestoreTarget, RestoredFile, load_record_counts};
+pub use trims::{FreedEarly, NextStarts, next_starts};
 pub use uploader::{CutProgress, UploadFailure, UploadHandler, Uploader};
 pub use usage::UsageCount;
 pub use view::LogView;

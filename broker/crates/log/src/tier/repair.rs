@@ -81,6 +81,10 @@ pub async fn run(
 ) -> Result<Option<Uploaded>, BucketError> {
     let generation = repair.generation;
     let lane = repair.lineage.folder.lane;
+    // A repair does not search for trimmed records, so the next restore point may lack them.
+    if let Some(starts) = &mut image.restorable_starts {
+        starts.clone_from(&repair.starts.0);
+    }
     let Some(Repaired { mut root, rewound, needs_renewal, has_other_packs }) =
         repair.run(&mut upload).await?
     else {

@@ -9,6 +9,7 @@
 //! step.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -88,6 +89,53 @@ pub struct LaneRestore {
     random: Random,
 }
 
+/// How far a partition had come at a restore point. All counts start at offset 0, and leave out offset jumps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RecordCounts {
+    pub written: u64,
+    /// The records below the log start offset.
+    pub removed: u64,
+    /// The removed records that the restore point does not have.
+    pub dropped: u64,
+}
+
+/// Reads the record counts of a lane's partitions from a restore point.
+///
+/// # Errors
+/// If the lane's state is missing or damaged, or the bucket fails.
+pub async fn load_record_counts(
+    bucket: &Bucket,
+    point: &LanePoint,
+) -> Result<Vec<(PartitionId, RecordCounts)>, BucketError> {
+    let CheckpointImage { partitions, housekeeping, .. } = load_state(bucket, point).await?;
+    let counts_of = |image: &PartitionImage| {
+        let id = PartitionId(image.partition);
+        let below = |end| housekeeping.jumps.of(id).count(Offset(0)..end);
+        let counts = RecordCounts {
+            written: below(Offset(image.next_offset)),
+            removed: below(Offset(image.log_start)),
+            dropped: below(restorable_start(housekeeping.tier.as_deref(), image)),
+        };
+        (id, counts)
+    };
+    Ok(partitions.iter().map(counts_of).collect())
+}
+
+async fn load_state(bucket: &Bucket, point: &LanePoint) -> Result<CheckpointImage, BucketError> {
+    let body = point.folder.get(bucket, point.state, ObjectKind::State).await?;
+    checkpoint::decode(&body).ok_or_else(|| damaged_state(point))
+}
+
+fn damaged_state(point: &LanePoint) -> BucketError {
+    BucketError::damaged(&point.folder.name(point.state.id, ObjectKind::State))
+}
+
+/// A partition's first offset in a restore point, which may be below its log start offset.
+fn restorable_start(tier: Option<&TierImage>, partition: &PartitionImage) -> Offset {
+    let kept_from = tier.and_then(|tier| tier.restorable_start(PartitionId(partition.partition)));
+    kept_from.unwrap_or(Offset(u64::MAX)).min(Offset(partition.log_start))
+}
+
 impl LaneRestore {
     /// Reads the lane's state and its backup catalogs. `random` supplies the segment nonces.
     ///
@@ -100,9 +148,8 @@ impl LaneRestore {
         random: Random,
     ) -> Result<Self, BucketError> {
         let folder = point.folder;
-        let damaged = || BucketError::damaged(&folder.name(point.state.id, ObjectKind::State));
-        let body = folder.get(bucket, point.state, ObjectKind::State).await?;
-        let mut state = checkpoint::decode(&body).ok_or_else(damaged)?;
+        let damaged = || damaged_state(point);
+        let mut state = load_state(bucket, point).await?;
         state.partitions.sort_by_key(|partition| partition.partition);
 
         // The remote log is not copied, so all of it counts as evicted.
@@ -165,6 +212,14 @@ impl LaneRestore {
                 PartitionBounds { log_start, next_offset: end, high_watermark: end },
             )
         })
+    }
+
+    /// Brings back the partition's records that were trimmed or had expired since the previous restore point.
+    pub fn undo_trim(&mut self, partition: PartitionId) {
+        if let Ok(at) = self.position_of(partition) {
+            self.state.partitions[at].log_start =
+                restorable_start(Some(&self.tier), &self.state.partitions[at]).0;
+        }
     }
 
     pub fn lane(&self) -> LaneId {
@@ -289,6 +344,11 @@ impl LaneRestore {
         self.state.partitions.binary_search_by_key(&partition.0, |image| image.partition)
     }
 
+    /// Lists an offset jump. The caller appends its empty batches.
+    pub fn list_jump(&mut self, partition: PartitionId, jump: Range<Offset>) {
+        self.state.housekeeping.jumps.add(partition, jump);
+    }
+
     /// Adds a batch after the cut, as if the lane had appended it.
     pub fn append(&mut self, partition: PartitionId, record_count: u32, batch: Vec<u8>) {
         let at = self.position_of(partition).unwrap_or_else(|at| {
@@ -332,7 +392,9 @@ impl LaneRestore {
     pub fn finish(mut self, memory: &mut dyn Memory) -> RestoredFile {
         let mut state = std::mem::take(&mut self.state);
         state.housekeeping.checkpoint_end = self.next_lsn.0 + 1;
-        state.housekeeping.tier = Some(Arc::new(std::mem::take(&mut self.tier)));
+        // The trimmed records of the backup were not copied, so the new lane must not promise them to its restore points.
+        let tier = TierImage { restorable_starts: None, ..std::mem::take(&mut self.tier) };
+        state.housekeeping.tier = Some(Arc::new(tier));
 
         // Restoring the backup may have brought back deleted values that the lane had already purged. Reset the
         // tombstone state, so that the tombstones are kept until those values are purged again.

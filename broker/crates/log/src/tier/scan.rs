@@ -38,7 +38,7 @@ const HURRIED_READ_BYTES: u32 = 1 << 20;
 /// A scan ends after storing this many packs, or after reading twice as many bytes as those packs would hold. This
 /// bounds both the scan's index size and the time that other lanes wait to upload. A scan for a cut is exempt from the
 /// limit.
-const PACKS_MAX: usize = 16;
+pub const PACKS_MAX: usize = 16;
 /// Once a scan has run this long, it ends as soon as the next pack is stored. A failure or a leader change discards the
 /// whole scan, so without this limit a lane that is often interrupted would never finish one.
 const DURATION_MAX: Nanos = Nanos::from_secs(5);
@@ -434,14 +434,15 @@ impl Scan {
         let remote_log_end = self.image.partition(partition).remote_log_end;
         let Some(destination) = self.choose(cx.partitions, header, keeps_all) else { return false };
 
-        // Compaction may have removed the offsets just before this batch. If the open pack has nothing from this
-        // partition yet, those offsets fall between two packs, and a repair would conclude that a pack was lost. To
-        // prevent that, record the offsets in the tiering state.
+        // Compaction may have removed the offsets just before this batch. If they fall between two packs, a repair would
+        // conclude that a pack was lost. Within a pack, it would suspect a lost abort marker, and withhold the batches
+        // of open transactions. So record the offsets in the tiering state.
         let follows_hole = destination == Destination::RemoteLog
             && header.base_offset > remote_log_end
             && header.base_offset.0 <= cx.tail.housekeeping.compacted_end(partition);
         let may_repair = cx.common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
-        if follows_hole && may_repair && self.remote_log.open.end_of(partition).is_none() {
+        let is_between_packs = self.remote_log.open.end_of(partition).is_none();
+        if follows_hole && may_repair && (is_between_packs || self.image.has_spare_holes()) {
             self.image.add_hole(partition, remote_log_end..header.base_offset);
         }
 
@@ -466,7 +467,7 @@ impl Scan {
         if partition.deleted && !keeps_all {
             return None;
         }
-        let dead_end = if keeps_all { Offset(0) } else { partition.log_start };
+        let dead_end = if keeps_all { Offset(0) } else { partition.restorable_start() };
 
         let is_renewal = self.is_renewal();
         let listed = self.image.partition(partition.id);

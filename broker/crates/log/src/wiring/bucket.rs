@@ -12,7 +12,7 @@ use corelog_remote_log::usage::Usage;
 use crate::Log;
 use crate::retention::bucket::BucketExpiry;
 use crate::step::{BucketAccess, Io, Tiering};
-use crate::tier::{CutProgress, TierStatus};
+use crate::tier::{CutProgress, FreedEarly, TierStatus};
 
 impl Log {
     /// Sets or changes the bucket. May be called at any time.
@@ -86,10 +86,26 @@ impl Log {
         })
     }
 
+    /// Trimmed records that this leader has recently had to free before a restore point had them.
+    pub fn freed_early(&self, now: Monotonic) -> Option<&FreedEarly> {
+        self.uploader.trims().freed_early(now)
+    }
+
     /// Each partition's bytes in the bucket. The counts may be up to a minute old. Returns `None` while counting is in
     /// progress.
     pub fn bucket_usage(&mut self, now: Monotonic) -> Option<Rc<Usage>> {
         self.bucket_usage.request(&self.common.config, self.tail.housekeeping.tier.as_deref(), now)
+    }
+
+    /// Whether this partition's records leave the disk by themselves when it runs low on space.
+    pub fn is_evictable(&self, partition: PartitionId) -> bool {
+        self.common.config.bucket.as_ref().is_some_and(|access| access.may_evict)
+            && self.uploader.failure().is_none()
+            && !self.view().is_disk_full()
+            && self
+                .partitions
+                .get(partition)
+                .is_some_and(|partition| matches!(partition.tiering, Tiering::Evicted { .. }))
     }
 
     /// The leader's report to the controller.
@@ -97,22 +113,24 @@ impl Log {
         self.uploader.report(self.common.config.lane, self.view(), self.bucket_reads.alarm())
     }
 
-    /// Called when a disk read finds that these offsets are lost. Returns true if the remote log may have them, in
+    /// Called when a disk read finds that these offsets are lost. Returns true if the bucket may have them, in
     /// which case the next read of these offsets goes to the bucket.
     pub fn fall_back_to_bucket(&mut self, partition: PartitionId, lost: Range<Offset>) -> bool {
-        let (Some(image), Some(at)) =
-            (&self.tail.housekeeping.tier, self.partitions.find(partition))
-        else {
+        let Some(at) = self.partitions.find(partition) else { return false };
+        let partition = &mut self.partitions.list[at as usize];
+        let Some(bucket_end) = partition.substitute_end(lost.start, &self.tail) else {
             return false;
         };
-        let remote_log_end = image.partition(partition).remote_log_end;
-        let partition = &mut self.partitions.list[at as usize];
 
-        // The bucket can serve only offsets below both the end of the remote log and the last stable offset. If reads
-        // of `lost.start` already go to the bucket, falling back to the bucket again would not help.
-        let end = lost.end.min(remote_log_end).min(self.tail.transactions.stable_end(partition));
+        // The bucket can serve only offsets below the last stable offset. If reads of `lost.start` already go to the
+        // bucket, falling back to the bucket again would not help.
+        let end = lost.end.min(bucket_end).min(self.tail.transactions.stable_end(partition));
         let is_new = lost.start < end && !partition.is_read_from_bucket(lost.start, &self.tail);
         if is_new {
+            // The backup is compacted differently from the disk, so it must not serve the records between two ranges.
+            if partition.tiering == Tiering::Backup {
+                partition.corrupt = None;
+            }
             partition.add_corrupt(lost.start..end);
         }
         is_new
@@ -124,10 +142,11 @@ impl Log {
     }
 
     /// Takes the cut at the end of the log. Returns false if the restore point is abandoned.
-    pub fn take_cut(&mut self, io: &mut Io<'_>) -> bool {
+    pub fn take_cut(&mut self, io: &mut Io<'_>, attempt: u64) -> bool {
         self.uploads().advance(io);
         let Self { uploader, tail, segments, partitions, producers, .. } = self;
-        let is_taken = uploader.point_mut().take_cut(tail, segments, partitions, producers);
+        let is_taken =
+            uploader.point_mut().take_cut(attempt, tail, segments, partitions, producers);
         if is_taken {
             // The upload cannot start until the entries before the cut are committed, so do not let them linger.
             self.writer.flush_now();

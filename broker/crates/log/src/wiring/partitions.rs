@@ -1,11 +1,15 @@
 //! Opens and deletes partitions, and reports their bounds and sizes.
 
+use std::ops::Range;
+
+use corelog_base::io::time::Wall;
 use corelog_protocol::entry::LOCAL_PARTITION;
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::jumps::Jumps;
 
 use crate::Log;
 use crate::clean::space::live_bytes;
-use crate::step::{PartitionBounds, PartitionBytes, Retention};
+use crate::step::{Io, PartitionBounds, PartitionBytes, Retention};
 
 impl Log {
     /// Adds a partition, or changes its retention. May be called at any time, even during recovery.
@@ -45,6 +49,21 @@ impl Log {
         let at = self.partitions.find_at(partition, at)?;
         let partition = &self.partitions.list[at as usize];
         (!partition.deleted).then(|| (at, partition.bounds()))
+    }
+
+    /// The offsets that restores and recoveries have skipped in a partition.
+    pub fn jumps(&self, partition: PartitionId) -> Jumps {
+        self.tail.housekeeping.jumps.of(partition)
+    }
+
+    /// Lists offset jumps whose empty batches the caller has appended. Returns false if the log has no space yet.
+    pub fn list_jumps(&mut self, io: &mut Io<'_>, jumps: &[(PartitionId, Range<Offset>)]) -> bool {
+        jumps.is_empty() || self.checkpoints().append_jumps(io, jumps).is_some()
+    }
+
+    /// The append time of the last entry that recovery found, or 0 in an empty log.
+    pub fn recovered_append_time(&self) -> Wall {
+        Wall(self.tail.recovered_append_time)
     }
 
     /// All partitions that are not deleted, in no particular order.

@@ -113,6 +113,7 @@ impl Log {
             epoch: recovered.epoch,
             epochs: recovered.epochs,
             append_time: recovered.append_time,
+            recovered_append_time: recovered.append_time,
             housekeeping: recovered.housekeeping,
             transactions: recovered.transactions,
             ..Tail::new()

@@ -51,12 +51,15 @@ impl Log {
         // counting expired bytes needs a sorted list.
         let (cleaner, mut cx) = self.cleaning(io);
         cleaner.drop_unused(&mut cx);
+        let is_committed = self.replica.is_checkpoint_committed(&self.common.config, &self.tail);
+        if let Some(image) = &self.tail.housekeeping.tier {
+            self.partitions.follow_restorable_starts(Some(image), is_committed);
+        }
         self.segments.count_expired(&mut self.partitions);
 
         // A rewrite reads its segments twice, and both passes must see the same scan results. So the compactor's tick
         // is skipped during a rewrite.
         let config = &self.common.config;
-        let is_committed = self.replica.is_checkpoint_committed(config, &self.tail);
         if self.cleaner.rewrite().is_none() {
             let Self { compactor, cleaner, segments, partitions, damage, tail, .. } = self;
             let may_scan = is_committed && !cleaner.is_paused();
@@ -109,8 +112,11 @@ impl Log {
     fn append_lane_checkpoint(&mut self, io: &mut Io<'_>, time: i64) {
         let now = io.now.monotonic;
         self.uploads().yield_to_purges(now);
+        let is_disk_full = self.view().is_disk_full();
+        self.uploader.trims_mut().observe_disk(is_disk_full, now);
+
         // Lane checkpoints are normally spaced out, but two cases cannot wait. The first is that group and queue state
-        // is using up the disk reserve. The second is that a restore point or a nearly full disk is waiting for an
+        // is using up the disk reserve. The second is that a restore point or an eviction is waiting for an
         // upload. An upload takes effect only once a lane checkpoint names the new root.
         let is_urgent = self.checkpoint_schedule.is_due_for_state(&self.segment_sizes())
             || self.uploader.is_root_urgent(&self.common, self.view());
@@ -125,13 +131,13 @@ impl Log {
         }
 
         let proposal = Proposal::new(&self.common, self.view(), &self.uploader, time, now);
-        // Records may be evicted only after a check that the bucket still has the lane's root.
-        if proposal.awaits_root_check {
-            self.uploader.ask_for_root_check(now);
-        }
+        let freed_early = proposal.freed_early.clone();
         let is_due = is_urgent || proposal.is_needed(self.view(), &self.uploader);
         if is_due && let Some(lsn) = self.checkpoints().append_proposal(io, proposal) {
-            self.uploader.on_root_appended(&mut self.common, lsn);
+            self.uploader.on_root_appended(lsn);
+            if let Some(freed) = freed_early {
+                self.uploader.trims_mut().on_freed_early(freed, now);
+            }
         }
     }
 }

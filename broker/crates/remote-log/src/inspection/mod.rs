@@ -9,6 +9,7 @@
 //! The bucket holds the only copy of old records, so nothing is deleted while a current root or the newest restore
 //! point has a defect. Likewise, nothing is deleted in a lane that has an unreadable root or catalog.
 
+mod orphans;
 mod survey;
 
 use std::cell::{Cell, RefCell};
@@ -23,6 +24,7 @@ use survey::{Depth, Survey};
 
 use crate::claim::{self, Claim, Standing};
 use crate::damage::confirmed;
+use crate::lineage::generation_of;
 use crate::point::{self, LanePoint, ListedPoint, PointId, RestorePoint};
 use crate::{Bucket, LaneFolder, ObjectId, ObjectKind, ObjectRef, Root};
 
@@ -74,7 +76,7 @@ pub struct Progress {
     pub lane_count: u32,
 }
 
-/// State shared between a running inspection and its caller. If a thorough inspection fails, the caller can pass the
+/// State shared between a running inspection and its caller. If an inspection fails, the caller can pass the
 /// same state to the next inspection, which then resumes where the failed one stopped.
 #[derive(Debug, Default)]
 pub struct Controls {
@@ -86,8 +88,31 @@ pub struct Controls {
     /// Nonces of the objects that have had a defect. Every inspection reads these objects, and adds any newly found
     /// defective objects to the set.
     pub suspects: RefCell<BTreeSet<u64>>,
-    /// The catalogs whose packs have been read by a thorough inspection.
+    /// The part of the remote log that is read even if the inspection is not thorough.
+    pub scrub: Cell<Scrub>,
+    /// The catalogs whose packs have all been read.
     verified: RefCell<BTreeSet<ObjectId>>,
+}
+
+/// One inspection's share of the scrub, which reads the whole remote log once per period.
+///
+/// Each catalog has a fixed time within the period, derived from its random nonce. So the scrub keeps no position, and
+/// its load is spread evenly.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Scrub {
+    /// 0 turns the scrub off.
+    pub period_ms: u64,
+    /// The catalogs are due whose time is within the `duration_ms` before `end`.
+    pub end: Wall,
+    pub duration_ms: u64,
+}
+
+impl Scrub {
+    fn includes(self, catalog: ObjectId) -> bool {
+        let Some(own_time) = catalog.nonce.checked_rem(self.period_ms) else { return false };
+        let since_own_time = self.end.0.cast_unsigned().wrapping_sub(own_time) % self.period_ms;
+        since_own_time < self.duration_ms
+    }
 }
 
 #[derive(Debug)]
@@ -194,6 +219,7 @@ impl Inspection {
         let by_folder = self.read_points(kept, &mut report).await?;
         self.controls.progress.set(Progress { lanes_done: 0, lane_count: by_folder.len() as u32 });
 
+        let owned = by_folder.keys().copied().collect();
         let mut unused = Vec::<Unused>::new();
         for (folder, lanes) in by_folder {
             let survey = self.survey(folder, &lanes, &mut report).await?;
@@ -217,7 +243,7 @@ impl Inspection {
 
         self.read_claim().await?;
         if report.defects.is_empty() && !report.lacks_newest_point {
-            report.erased = self.sweep(expired, unused).await?;
+            report.erased = self.sweep(expired, unused, &owned).await?;
         }
         Ok(report)
     }
@@ -353,10 +379,22 @@ impl Inspection {
         &self,
         expired: &[ListedPoint],
         unused: Vec<Unused>,
+        owned: &BTreeSet<LaneFolder>,
     ) -> Result<Vec<(LaneId, u64)>, BucketError> {
         let names = expired.iter().map(|point| point.id.name());
         if !self.is_owner().await? || !self.delete(names).await? || !self.is_owner().await? {
             return Ok(Vec::new());
+        }
+
+        // `guide` is the lane's part of the oldest restore point. If this generation has written its root, the restore points of earlier
+        // generations are gone, and so is the need for their folders.
+        let generation = self.claim.generation;
+        let is_own = |unused: &Unused| generation_of(unused.guide.root.id) == generation;
+        if generation > 1 && unused.iter().any(is_own) {
+            let orphans = orphans::list(&self.bucket, owned, generation).await?;
+            if !self.is_owner().await? || !self.delete(orphans.into_iter()).await? {
+                return Ok(Vec::new());
+            }
         }
 
         let mut erased = Vec::new();

@@ -90,7 +90,8 @@ impl<'a> Survey<'a> {
         let Some(root) = self.read_index(stored.id, load).await? else { return Ok(()) };
 
         for catalog in &root.remote_log {
-            self.visit_catalog(&root, catalog, depth == Depth::All).await?;
+            let is_scrubbed = self.controls.scrub.get().includes(catalog.object.id);
+            self.visit_catalog(&root, catalog, depth == Depth::All || is_scrubbed).await?;
         }
         for catalog in root.backup.iter().chain(&root.next_backup) {
             self.visit_catalog(&root, catalog, depth >= Depth::Backup).await?;

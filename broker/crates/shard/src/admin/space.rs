@@ -13,6 +13,7 @@ use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 use corelog_protocol::message::{
     DirectoryFiles, DirectorySpace, Space, SpaceReply, TOPIC_LIST_MAX, TopicSpace,
 };
+use corelog_replica::DeletedUsage;
 
 use crate::Cx;
 use crate::lanes::Lanes;
@@ -32,10 +33,10 @@ pub(crate) fn page(cx: &Cx<'_>, request: Space) -> SpacePage {
     let from = request.topics_from.unwrap_or(NO_TOPIC);
     let count_max = TOPIC_LIST_MAX.min(cx.config.frame_bytes_max / 2 / size_of::<TopicSpace>());
     let (mut end, mut partitions) = (NO_TOPIC, 0);
-    for (count, (id, topic)) in cx.view.state().topics().range(from..).enumerate() {
+    for (count, topic) in cx.view.state().stored_topics_from(from).enumerate() {
         partitions += topic.settings.partitions;
         if count == count_max || partitions > PARTITIONS_PER_TOPIC_MAX {
-            end = *id;
+            end = topic.id;
             break;
         }
     }
@@ -44,6 +45,49 @@ pub(crate) fn page(cx: &Cx<'_>, request: Space) -> SpacePage {
         topics: from..end,
         in_bucket: request.in_bucket,
     }
+}
+
+/// Reports what each of this shard's replicas stores of the deleted topics. Empty if there are no such topics.
+pub(crate) fn deleted_usage(cx: &Cx<'_>, lanes: &Lanes) -> Vec<DeletedUsage> {
+    let deleted = cx.view.state().deleted_topics();
+    if deleted.count() == 0 {
+        return Vec::new();
+    }
+
+    let mut reports = BTreeMap::new();
+    for index in lanes.data_lanes().into_iter().filter(|index| !lanes.is_removed(*index)) {
+        let lane = &lanes[index];
+        if lane.state() == LaneState::Serving {
+            let cleanable_bytes = lane.log().space_with(0).cleanable;
+            let usage = DeletedUsage {
+                lane: lane.id(),
+                version: cx.view.version(),
+                cleanable_bytes,
+                topics: Vec::new(),
+            };
+            reports.insert(lane.id(), (lane.log(), usage));
+        }
+    }
+
+    for topic in deleted.iter().map(|deleted| &deleted.topic) {
+        for (partition, assignment) in topic.partitions() {
+            let Some((log, usage)) = reports.get_mut(&assignment.lane) else { continue };
+            for id in [partition, partition.queue_state()] {
+                // The offsets decide whether a topic is empty, because its records may be in the bucket only.
+                if log.partition(id).is_none_or(|bounds| bounds.log_start >= bounds.next_offset) {
+                    continue;
+                }
+                // Eviction frees the same space as a purge, and loses nothing.
+                let sizes = log.partition_bytes(id).filter(|_| !log.is_evictable(id));
+                let bytes = sizes.map_or(0, |bytes| bytes.live);
+                match usage.topics.last_mut() {
+                    Some((last, sum)) if *last == topic.id => *sum += bytes,
+                    _ => usage.topics.push((topic.id, bytes)),
+                }
+            }
+        }
+    }
+    reports.into_values().map(|(_, usage)| usage).collect()
 }
 
 #[derive(Debug, Default)]
@@ -110,8 +154,8 @@ impl DiskSpace {
             Some(PartitionBytes { live, dead: 0 })
         };
 
-        let topics = cx.view.state().topics().range(page.topics.start..);
-        let topics = topics.take_while(|(id, _)| **id < page.topics.end);
+        let topics = cx.view.state().stored_topics_from(page.topics.start);
+        let topics = topics.take_while(|topic| topic.id < page.topics.end);
         let files = |(volume, measure): (&Volume, &DirectoryMeasure)| DirectoryFiles {
             path: volume.path.clone(),
             bytes: measure.file_bytes,
@@ -120,7 +164,7 @@ impl DiskSpace {
             is_cleaner_paused: self.is_cleaner_paused,
             directories: self.directories(cx, lanes),
             files: cx.config.volumes.iter().zip(&self.measures).map(files).collect(),
-            topics: topics.filter_map(|(_, topic)| topic_space(topic, bytes_of)).collect(),
+            topics: topics.filter_map(|topic| topic_space(topic, bytes_of)).collect(),
             lanes_counted: counted.len() as u32,
             topics_next: Some(page.topics.end).filter(|end| *end != NO_TOPIC),
         }

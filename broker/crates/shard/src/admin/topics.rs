@@ -12,23 +12,29 @@ use corelog_api::{
 };
 use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_base::planted::{Bug, is_planted};
+use corelog_controller::deleted::DeletedTopic;
 use corelog_controller::topic::{AUDIT_TOPIC, is_internal_name};
-use corelog_controller::view::View;
 use corelog_controller::{Change, ConfigEdit, ConfigKey, Topic, TopicConfigs, TopicSettings};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::{
-    BESIDE_CONFIG, GROUP_HOMES, GROUPS_TOPIC, NoEffect, Operate, TOPIC_LIST_MAX, TRANSACTION_HOMES,
-    TRANSACTIONS_TOPIC, TopicAlter, TopicCreate, TopicDelete, TopicDescribeReply, TopicList,
-    TopicListReply, TopicSummary, is_state_topic,
+    BESIDE_CONFIG, DeletedTopicList, DeletedTopicListReply, DeletedTopicSummary, GROUP_HOMES,
+    GROUPS_TOPIC, NoEffect, Operate, TOPIC_LIST_MAX, TRANSACTION_HOMES, TRANSACTIONS_TOPIC,
+    TopicAlter, TopicCreate, TopicDelete, TopicDescribeReply, TopicList, TopicListReply,
+    TopicPurge, TopicSummary, TopicUndelete, is_state_topic,
 };
 use corelog_protocol::pool::PoolName;
 
 use crate::Cx;
 use crate::cluster::refusal_of_outcome;
-use crate::cluster::topic_info::{TOPIC_BYTES, describe_topic, replicas_of, topic_info_bytes_max};
+use crate::cluster::topic_info::{
+    TOPIC_BYTES, delete_grace_ms, describe_topic, replicas_of, topic_info_bytes_max,
+};
 use crate::lanes::Lanes;
+
+/// Upper bound on the size of an entry in a list of deleted topics, which has two timestamps more than a live one.
+const DELETED_TOPIC_BYTES: usize = TOPIC_BYTES + 32;
 
 const AUDIT_RETENTION_MS: u64 = 30 * 24 * 60 * 60 * 1_000;
 
@@ -53,6 +59,15 @@ const NEIGHBOR_OUTSIDE_POOL: Refusal = Refusal::new(
 const FACTOR_ABOVE_REPLICAS: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "the replication factor is above the cluster's replica count: see `corelog cluster replicas`",
+);
+
+const NOT_DELETED: Refusal = Refusal::new(
+    ErrorCode::UnknownTopic,
+    "no deleted topic has this id, so it is live or has been purged: see `corelog topic list --deleted`",
+);
+const NAME_TAKEN: Refusal = Refusal::new(
+    ErrorCode::TopicExists,
+    "a live topic has this name: undelete under another name, with `--as`",
 );
 
 const TOPIC_PENDING: Refusal =
@@ -88,6 +103,34 @@ pub(crate) fn list(
     };
     let topics = after.by_ref().take(count_max).map(summary).collect();
     Ok(TopicListReply { topics, more: after.next().is_some() })
+}
+
+/// Returns one page of deleted topics, sorted by id, and filtered like [`list`].
+pub(crate) fn list_deleted(
+    cx: &Cx<'_>,
+    subject: &Subject,
+    list: DeletedTopicList,
+) -> Result<DeletedTopicListReply, Refusal> {
+    let all = cx.view.state().deleted_topics();
+    let count_max = TOPIC_LIST_MAX.min((cx.config.frame_bytes_max / DELETED_TOPIC_BYTES).max(1));
+    if !cx.can_hold(all.count().min(count_max) * DELETED_TOPIC_BYTES) {
+        return Err(OVERLOADED);
+    }
+
+    let rights = Rights::new(subject, cx.view.state());
+    let mut after = all.starting_at(list.after).filter(|DeletedTopic { topic, .. }| {
+        topic.id > list.after && rights.on_topic(Operation::Describe, &topic.name)
+    });
+    let summary = |deleted: &DeletedTopic| DeletedTopicSummary {
+        id: deleted.topic.id,
+        name: deleted.topic.name.to_string(),
+        partitions: deleted.topic.settings.partitions,
+        replicas: replicas_of(cx.view, &deleted.topic),
+        deleted_at_ms: deleted.deleted_at.0,
+        expires_at_ms: deleted.expires_at.0,
+    };
+    let topics = after.by_ref().take(count_max).map(summary).collect();
+    Ok(DeletedTopicListReply { topics, more: after.next().is_some() })
 }
 
 pub(crate) fn describe(
@@ -301,16 +344,34 @@ pub(crate) fn check(cx: &Cx<'_>, subject: &Subject, edit: TopicEdit) -> Result<R
     refusal_of_outcome(outcome).map_or(Ok(Reply::TopicChecked), Err)
 }
 
-pub(crate) fn deletion_by_id(view: &View, id: TopicId) -> Result<Change, Refusal> {
-    match view.state().topic_with_id(id) {
+pub(crate) fn deletion_by_id(cx: &Cx<'_>, id: TopicId) -> Result<Change, Refusal> {
+    match cx.view.state().topic_with_id(id) {
         Some(topic) if is_state_topic(&topic.name) => Err(INTERNAL_TOPIC),
-        Some(_) => Ok(Change::TopicDeleteById { topic: id }),
+        Some(_) => Ok(Change::TopicDeleteById { topic: id, grace_ms: delete_grace_ms(cx) }),
         None => Err(Refusal::new(ErrorCode::UnknownTopic, "no topic has this id")),
     }
 }
 
-pub(crate) fn deletion(delete: TopicDelete) -> Change {
-    Change::TopicDelete { name: delete.name.into() }
+pub(crate) fn deletion(cx: &Cx<'_>, delete: TopicDelete) -> Change {
+    let grace_ms = if delete.purge { 0 } else { delete_grace_ms(cx) };
+    Change::TopicDelete { name: delete.name.into(), grace_ms }
+}
+
+/// Returns the change that undeletes a topic. The controller repeats these checks, but cannot explain a refusal as well.
+pub(crate) fn undeletion(cx: &Cx<'_>, undelete: TopicUndelete) -> Result<Change, Refusal> {
+    let deleted = cx.view.state().deleted_topics().get(undelete.id).ok_or(NOT_DELETED)?;
+    if is_internal_name(&undelete.name) && *deleted.topic.name != undelete.name {
+        return Err(INTERNAL_TOPIC);
+    }
+    if cx.view.topic(&undelete.name).is_some() {
+        return Err(NAME_TAKEN);
+    }
+    Ok(Change::TopicUndelete { topic: undelete.id, name: undelete.name.into() })
+}
+
+pub(crate) fn purge(cx: &Cx<'_>, TopicPurge { mut ids }: TopicPurge) -> Result<Change, Refusal> {
+    ids.retain(|id| cx.view.state().deleted_topics().get(*id).is_some());
+    if ids.is_empty() { Err(NOT_DELETED) } else { Ok(Change::TopicsPurge { topics: ids }) }
 }
 
 pub(crate) fn operation(operate: Operate) -> Change {

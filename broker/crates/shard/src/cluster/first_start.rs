@@ -9,6 +9,8 @@
 //! send their address to any member that is empty. So an empty broker also waits for `founding_delay` before it starts
 //! a new cluster. Once one of those later brokers has dialed in, the empty broker can only join the existing cluster.
 //!
+//! If the settings name a bucket, the driver must also permit the new cluster (`driver/src/process/empty_start.rs`).
+//!
 //! If the cluster has other data directories on record for this broker id, the broker's hello includes a claim to
 //! replace them. The other brokers forward the claim to the controller leader, which decides (see
 //! `corelog_controller::admission`).
@@ -125,7 +127,10 @@ impl ControllerHandler<'_> {
         let all_agree = self.controller.first_start.as_ref().is_some_and(FirstStart::is_agreed);
         let has_waited = self.controller.time() >= Monotonic(0) + cx.config.founding_delay;
         // A broker that is shutting down, or whose directory has failed, has left the group.
-        if !all_agree || !has_waited || !self.controller.is_joining() {
+        let is_due = all_agree && has_waited && self.controller.is_joining();
+        cx.counters.are_all_empty = u64::from(is_due);
+        cx.counters.is_empty = u64::from(self.controller.is_at_first_start());
+        if !is_due || !cx.config.may_found {
             return false;
         }
         tracing::info!("no broker has data: starting a new cluster");

@@ -64,6 +64,8 @@ impl ControllerHandler<'_> {
         let subject = match change.innermost() {
             Change::TopicCreate { .. } => Subject::TopicCreation,
             Change::TopicAlter { .. } => Subject::TopicAlteration,
+            Change::TopicUndelete { .. } => Subject::TopicUndeletion,
+            Change::TopicsPurge { .. } => Subject::TopicPurge,
             Change::GroupAlter { .. } => Subject::GroupAlteration,
             Change::Access { .. } => Subject::Access,
             Change::Bucket { .. } => Subject::Bucket,
@@ -370,7 +372,7 @@ impl ControllerHandler<'_> {
         if let Some(progress) = self.add_lanes_before(cx, &change) {
             return progress;
         }
-        let command = self.controller.command_of(cx.config, &change);
+        let command = self.controller.command_of(cx, &change);
         let Controller { metadata, group, .. } = &*self.controller;
         let decision = match command {
             // This outcome is decided from the local state, without a commit. So wait until this leader has applied all
@@ -484,6 +486,7 @@ impl ControllerHandler<'_> {
                 self.send_group_message(cx, message);
             }
         }
+        self.controller.purges.announce(cx, work.purges);
         if work.wants_snapshot {
             self.controller.offer_snapshot();
         }

@@ -27,6 +27,7 @@ mod handler;
 mod healing;
 mod lane_growth;
 mod peers;
+mod purges;
 mod raft_group;
 mod records;
 mod registration;
@@ -40,6 +41,7 @@ mod steps;
 pub mod topic_info;
 mod view_check;
 
+pub(crate) use bucket::awaits_own_bucket;
 use corelog_api::Refusal;
 use corelog_controller::membership::member_id;
 use corelog_protocol::ErrorCode;

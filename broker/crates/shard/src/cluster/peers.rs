@@ -49,7 +49,7 @@ impl ControllerHandler<'_> {
                 Ok(report) if self.controller.is_leading() => {
                     return self
                         .controller
-                        .on_lane_report(cx.config, from, report)
+                        .on_lane_report(cx, from, report)
                         .map_or(Received::Done, |command| Received::Propose(command.into()));
                 }
                 Ok(_) => {}

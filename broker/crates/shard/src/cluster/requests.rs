@@ -14,7 +14,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, LaneId, ShardId};
 use corelog_protocol::message::{
     AdminAnswer, BucketOperateReply, OperateReply, TopicAlterReply, TopicCreateReply,
-    TopicDeleteReply,
+    TopicDeleteReply, TopicPurgeReply, TopicUndeleteReply,
 };
 
 use super::rollout::Rollouts;
@@ -66,6 +66,8 @@ pub(crate) struct LocalRequest {
 pub(super) enum Subject {
     TopicCreation,
     TopicAlteration,
+    TopicUndeletion,
+    TopicPurge,
     GroupAlteration,
     /// A change to users, roles or ACL rules. If the change succeeds, the reply waits for the other brokers.
     Access,
@@ -127,7 +129,11 @@ impl Decision {
                 Subject::TopicAlteration => {
                     AdminAnswer::TopicAlter(TopicAlterReply { topic: describe(id)? })
                 }
-                Subject::GroupAlteration
+                Subject::TopicUndeletion => {
+                    AdminAnswer::TopicUndelete(TopicUndeleteReply { topic: describe(id)? })
+                }
+                Subject::TopicPurge
+                | Subject::GroupAlteration
                 | Subject::Access
                 | Subject::Bucket
                 | Subject::ClusterStatus { .. }
@@ -135,6 +141,9 @@ impl Decision {
             },
             Outcome::Applied if subject == Subject::GroupAlteration => {
                 return Ok(Reply::GroupAltered);
+            }
+            Outcome::Applied if subject == Subject::TopicPurge => {
+                AdminAnswer::TopicPurge(TopicPurgeReply { version })
             }
             Outcome::Applied if subject == Subject::Bucket => {
                 AdminAnswer::BucketOperate(BucketOperateReply { version })

@@ -5,6 +5,7 @@
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::GROUP_TICK_MS;
+use corelog_controller::deleted::Purge;
 use corelog_controller::membership::{Facts, MembershipStep, broker_of, member_id, next_step};
 use corelog_controller::metadata::Metadata;
 use corelog_controller::raft::{
@@ -16,6 +17,7 @@ use corelog_controller::status::ReplicationStatus;
 use corelog_controller::supervisor::Supervisor;
 use corelog_controller::usage::Usage;
 use corelog_controller::{BrokerRecord, Change, Command, LiveCluster, Observed, State, add_lanes};
+use corelog_health::report::Fault;
 use corelog_log::RecoveryReport;
 use corelog_protocol::entry::EntryKind;
 use corelog_protocol::ids::BrokerId;
@@ -24,12 +26,13 @@ use corelog_replica::LaneReport;
 use super::bucket::Keeper;
 use super::first_start::{Claims, FirstStart};
 use super::lane_growth::LaneGrowth;
+use super::purges::Purges;
 use super::raft_group::{Group, GroupEvent};
 use super::registration::{Registration, own_record};
 use super::rejoin::Rejoin;
 use super::requests::{Requester, Requests};
 use super::view_check::{ViewCheck, ViewTicket};
-use crate::ShardConfig;
+use crate::{Cx, ShardConfig};
 
 /// Ticks to wait before retrying a failed Raft leadership transfer with the next broker.
 const TRANSFER_RETRY_TICKS: u64 = 8;
@@ -62,6 +65,7 @@ pub(crate) struct Controller {
     pub(super) supervisor: Option<Supervisor>,
     /// The brokers' disk reports, collected while this broker is the controller leader.
     usage: Usage,
+    pub(super) purges: Purges,
     view_check: ViewCheck,
     /// A copy of the metadata that also includes the topics that are still being created. Used only to place new
     /// topics.
@@ -85,6 +89,8 @@ pub(super) struct GroupWork {
     pub dropped: Vec<(Proposer, bool)>,
     /// A follower needs a snapshot, see [`Controller::offer_snapshot`].
     pub wants_snapshot: bool,
+    /// The purges that were caused by this process's own proposals.
+    pub purges: Vec<Purge>,
 }
 
 impl Controller {
@@ -102,6 +108,7 @@ impl Controller {
             claims: Claims::default(),
             supervisor: config.is_clustered().then(supervisor),
             usage: Usage::default(),
+            purges: Purges::default(),
             view_check: ViewCheck::new(config.life),
             with_proposed_topics: None,
             lane_growth: LaneGrowth::default(),
@@ -110,6 +117,11 @@ impl Controller {
             last_leader: None,
             members_changed: false,
         }
+    }
+
+    /// The health fault for a recent purge that has cut a grace period short.
+    pub fn purge_fault(&self, now: Monotonic) -> Option<Fault> {
+        self.purges.fault(now)
     }
 
     pub fn is_idle(&self) -> bool {
@@ -317,7 +329,9 @@ impl Controller {
         while let Some(event) = self.group.poll() {
             match event {
                 GroupEvent::Send(message) => work.messages.push(message),
-                GroupEvent::Committed { command, origin } => self.on_committed(&command, origin),
+                GroupEvent::Committed { command, origin } => {
+                    self.on_committed(&command, origin, work)
+                }
                 GroupEvent::InstallSnapshot(image) => {
                     self.members_changed |= self.metadata.install(&image);
                 }
@@ -329,8 +343,12 @@ impl Controller {
         }
     }
 
-    fn on_committed(&mut self, command: &[u8], origin: Option<Proposer>) {
-        let Some(outcome) = self.metadata.apply(command) else { return };
+    fn on_committed(&mut self, command: &[u8], origin: Option<Proposer>, work: &mut GroupWork) {
+        let Some((outcome, purges)) = self.metadata.apply(command) else { return };
+        // Every broker applies the command, also when it replays its log, but a purge should be announced only once.
+        if origin.is_some() {
+            work.purges.extend(purges);
+        }
         if let Some(Proposer::Requester(requester)) = origin {
             self.requests.on_decided(requester, outcome, self.metadata.state().version());
         }
@@ -368,14 +386,10 @@ impl Controller {
     }
 
     /// Builds the command for a change, or returns the result if no command is needed.
-    pub(super) fn command_of(
-        &mut self,
-        config: &ShardConfig,
-        change: &Change,
-    ) -> Result<Command, Outcome> {
-        let own = own_record(config);
+    pub(super) fn command_of(&mut self, cx: &Cx<'_>, change: &Change) -> Result<Command, Outcome> {
+        let own = own_record(cx.config);
         let command = change.command(self.metadata.state(), Some(self.observed(&own)))?;
-        Ok(self.place_behind_proposals(change).unwrap_or(command))
+        Ok(self.place_behind_proposals(change).unwrap_or(command).at(cx.now.wall))
     }
 
     pub(super) fn observed<'a>(&'a self, own: &'a BrokerRecord) -> Observed<'a> {
@@ -451,7 +465,7 @@ impl Controller {
     /// Called on the controller leader to handle a lane replica's report. Returns a command to propose.
     pub(super) fn on_lane_report(
         &mut self,
-        config: &ShardConfig,
+        cx: &Cx<'_>,
         from: BrokerId,
         report: LaneReport,
     ) -> Option<Command> {
@@ -462,11 +476,16 @@ impl Controller {
                 state.disk_move_ended(lane, number, life, is_complete)
             }
             LaneReport::Files(usage) => self.usage.on_replica(state, from, usage),
+            LaneReport::Deleted(usage) => {
+                self.purges.on_report(from, usage);
+                None
+            }
             LaneReport::Disks(disks) => {
                 self.usage.prune(state, from);
                 self.usage.on_disks(from, disks);
                 self.lane_growth.check_pools_again();
-                self.command_after_disk_report(config, from)
+                let purge = self.purges.next_command(cx, state, &self.usage, from);
+                purge.or_else(|| self.command_after_disk_report(cx, from))
             }
             report => {
                 self.supervisor.as_mut()?.failover.on_report(from, report, now);
@@ -477,20 +496,16 @@ impl Controller {
 
     /// Returns a command that relieves a full disk on `broker`. If there is no such command, returns one that assigns
     /// lanes to that broker's idle shards.
-    fn command_after_disk_report(
-        &mut self,
-        config: &ShardConfig,
-        broker: BrokerId,
-    ) -> Option<Command> {
-        let (state, own) = (self.metadata.state(), own_record(config));
-        let record = if config.is_clustered() { state.broker(broker)? } else { &own };
+    fn command_after_disk_report(&mut self, cx: &Cx<'_>, broker: BrokerId) -> Option<Command> {
+        let (state, own) = (self.metadata.state(), own_record(cx.config));
+        let record = if cx.config.is_clustered() { state.broker(broker)? } else { &own };
         if let Some(command) = self.usage.relieve_full_disk(state, record) {
             tracing::info!(?command, "moving a replica off a full disk, or for a pool");
             return Some(command);
         }
         let operation = add_lanes::for_idle_shards(state, record)?;
         let command =
-            self.command_of(config, &Change::Operate { operation, check_only: false }).ok()?;
+            self.command_of(cx, &Change::Operate { operation, check_only: false }).ok()?;
         tracing::info!(%broker, "adding lanes for shards that lead none");
         Some(command)
     }

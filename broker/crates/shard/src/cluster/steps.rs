@@ -130,7 +130,7 @@ impl ControllerHandler<'_> {
     /// it applies.
     pub fn on_own_lane_report(&mut self, cx: &mut Cx<'_>, report: LaneReport) -> Option<Command> {
         if self.controller.is_leading() {
-            return self.controller.on_lane_report(cx.config, cx.config.broker, report);
+            return self.controller.on_lane_report(cx, cx.config.broker, report);
         }
         let leader = self.controller.leader_elsewhere()?;
         self.send(cx, leader, FrameKind::PeerFence, &report.encode());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use corelog_controller::view::View;
 use corelog_controller::{LaneAssignment, Topic};
-use corelog_protocol::ids::{BrokerId, Epoch, LaneId, PartitionId, ShardId};
+use corelog_protocol::ids::{BrokerId, Epoch, LaneId, NameTag, PartitionId, ShardId};
 use corelog_protocol::message::{
     BROKERS_MAX, BrokerPlace, Brokers, PartitionPlace, RACK_BYTES_MAX, REPLICA_PLACES_MAX,
     ReplicaPlace, TopicConfig, TopicInfo, TopicSettings as WireSettings,
@@ -80,6 +80,14 @@ fn topic_info(
     };
     TopicInfo {
         has_bucket: view.state().owns_bucket(),
+        generation: topic.generation,
+        // A broker of an older release would reject a batch with a tag.
+        name_tag: if view.state().keeps_deleted_topics() {
+            topic.name_tag()
+        } else {
+            NameTag::UNSTATED
+        },
+        delete_grace_ms: 0,
         id: topic.id,
         name: topic.name.to_string(),
         settings: WireSettings {
@@ -103,7 +111,13 @@ fn topic_info(
 /// Describes a topic as this shard knows it.
 pub(crate) fn describe_topic(cx: &Cx<'_>, lanes: &Lanes, topic: &Topic) -> TopicInfo {
     let epoch_here = |lane| lanes.index_of(lane).map(|index| lanes[index].log().epoch());
-    topic_info(cx.view, topic, cx.config.layout(), epoch_here)
+    let info = topic_info(cx.view, topic, cx.config.layout(), epoch_here);
+    TopicInfo { delete_grace_ms: delete_grace_ms(cx), ..info }
+}
+
+/// The grace period of a topic that is deleted through this broker.
+pub(crate) fn delete_grace_ms(cx: &Cx<'_>) -> u64 {
+    if cx.view.state().keeps_deleted_topics() { cx.config.log.delete_grace_ms } else { 0 }
 }
 
 fn brokers(view: &View) -> Brokers {

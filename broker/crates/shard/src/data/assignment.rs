@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use corelog_controller::Topic;
-use corelog_protocol::ids::LaneId;
+use corelog_controller::{State, Topic};
+use corelog_protocol::ids::{LaneId, TopicId};
 
 use super::fetch::Fetches;
 use crate::Cx;
@@ -32,25 +32,54 @@ impl Assignment<'_> {
         self.lanes[lane].open_partitions(cx);
     }
 
-    /// Starts serving a topic's new partitions, and applies the topic's settings to all of its partitions.
-    pub fn open_partitions(&mut self, cx: &Cx<'_>, topic: &Topic) {
+    /// Applies what has happened to a topic since the `old` metadata. Any number of changes may lie in between.
+    pub fn follow_topic(&mut self, cx: &Cx<'_>, old: &State, id: TopicId) {
+        let (was_live, is_live) = (old.topic_with_id(id), cx.view.state().topic_with_id(id));
+        // Unchanged topics are shared between versions.
+        if was_live.zip(is_live).is_some_and(|(was, is)| Arc::ptr_eq(was, is)) {
+            return;
+        }
+
+        // If the generation differs, the topic was deleted and undeleted in between.
+        if let Some(was) =
+            was_live.filter(|was| is_live.is_none_or(|is| is.generation != was.generation))
+        {
+            self.stop_serving(was);
+        }
+        match (old.stored_topic(id), cx.view.state().stored_topic(id)) {
+            (_, Some(topic)) => self.open_partitions(cx, topic, is_live.is_some()),
+            (Some(purged), None) => self.delete_from_logs(purged),
+            (None, None) => {}
+        }
+    }
+
+    /// Applies a topic's settings to the logs. A deleted topic needs them too, because its retention keeps running, but
+    /// only a live topic is served.
+    fn open_partitions(&mut self, cx: &Cx<'_>, topic: &Topic, is_live: bool) {
         let rules = BatchRules::of(topic, cx.config);
         for (partition, link) in topic.partitions() {
-            if let Some(lane) = self.lanes.index_of(link.lane) {
+            let Some(lane) = self.lanes.index_of(link.lane) else { continue };
+            open_in_log(self.lanes[lane].log_mut(), partition, topic);
+            if is_live {
                 self.partitions.open(partition, lane, rules);
-                open_in_log(self.lanes[lane].log_mut(), partition, topic);
             }
         }
     }
 
-    pub fn close_partitions(&mut self, topic: &Topic) {
+    fn stop_serving(&mut self, topic: &Topic) {
         for (partition, _) in topic.partitions() {
             let Some(closed) = self.partitions.remove(partition) else { continue };
-            let log = self.lanes[closed.lane()].log_mut();
-            log.delete_partition(partition);
-            log.delete_partition(partition.queue_state());
             // Waiting fetches learn that the partition is unknown.
             self.fetches.force_complete_waiters(closed.into_waiters());
+        }
+    }
+
+    fn delete_from_logs(&mut self, topic: &Topic) {
+        for (partition, link) in topic.partitions() {
+            let Some(lane) = self.lanes.index_of(link.lane) else { continue };
+            let log = self.lanes[lane].log_mut();
+            log.delete_partition(partition);
+            log.delete_partition(partition.queue_state());
         }
     }
 }

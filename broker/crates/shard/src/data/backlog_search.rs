@@ -29,6 +29,11 @@ pub(super) const READ_BYTES: u32 = 16 << 10;
 const COUNTED_BYTES_MAX: u64 = 64 << 10;
 const SKIPPED_BYTES_MAX: u64 = 16 << 20;
 
+/// The result of a search that counts all offsets from `start` on as records, except for those in offset jumps.
+pub(super) fn unread_from(bounds: &OffsetsAnswer, start: Offset) -> Offset {
+    Offset(bounds.committed_end.0 - bounds.jumps.count(start..bounds.committed_end))
+}
+
 #[derive(Debug)]
 pub(super) struct BacklogSearch {
     /// Offsets below this one have been counted.
@@ -53,7 +58,7 @@ impl BacklogSearch {
         let has_enough = match self.record_count {
             0 => self.read_bytes >= SKIPPED_BYTES_MAX,
             _ => {
-                let left = bounds.stable_end.0.saturating_sub(self.next.0);
+                let left = bounds.jumps.count(self.next..bounds.stable_end);
                 self.read_bytes >= COUNTED_BYTES_MAX || !(1..=EXACT_OFFSETS_MAX).contains(&left)
             }
         };
@@ -91,7 +96,7 @@ impl BacklogSearch {
     fn count_batch(&mut self, bounds: &OffsetsAnswer, log: &Log, entry: &EntryHeader, body: &[u8]) {
         let first = entry.base_offset.max(self.next);
         self.next = entry.next_offset().min(bounds.committed_end).max(self.next);
-        let offset_count = self.next.0.saturating_sub(first.0);
+        let offset_count = bounds.jumps.count(first..self.next);
 
         // Past the last stable offset, all offsets count, so that clients can tell when a group is waiting for a
         // transaction.
@@ -112,7 +117,7 @@ impl BacklogSearch {
     /// The result of a finished search. `now_ms` is the time on the leader's clock.
     pub fn answer(&self, bounds: &OffsetsAnswer, now_ms: i64) -> OffsetsAnswer {
         let end = bounds.committed_end.0;
-        let backlog = self.record_count + end.saturating_sub(self.next.0);
+        let backlog = self.record_count + bounds.jumps.count(self.next..bounds.committed_end);
         if backlog == 0 {
             return *bounds;
         }

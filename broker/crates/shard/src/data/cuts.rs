@@ -82,7 +82,9 @@ impl Cuts {
                 coordinators.hold_journals(index, now + HOLD_MAX);
                 Some(CutMessage::Done(step))
             }
-            CutStep::Take if is_new && !log.take_cut(&mut cx.io()) => Some(CutMessage::Void),
+            CutStep::Take if is_new && !log.take_cut(&mut cx.io(), attempt) => {
+                Some(CutMessage::Void)
+            }
             CutStep::Hold | CutStep::Take => Some(CutMessage::Done(step)),
             CutStep::Store => {
                 if is_new && cut.journal_records != coordinators.journal_records(log) {

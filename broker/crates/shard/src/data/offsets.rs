@@ -367,6 +367,7 @@ impl Searching {
             offset_at,
             age_ms: None,
             timestamp: None,
+            jumps: lane.log().jumps(partition),
         };
         let by_timestamp = |timestamp_min, wants_highest| {
             let offsets = start.max(bounds.log_start)..bounds.high_watermark;
@@ -381,12 +382,12 @@ impl Searching {
             }
             Some(OffsetSearch::Timestamp(time)) => by_timestamp(time, false),
             Some(OffsetSearch::Backlog) => {
-                let start = start.max(bounds.log_start);
-                let is_far = bounds.high_watermark.0.saturating_sub(start.0) > EXACT_OFFSETS_MAX;
+                let start = answer.jumps.skip(start.max(bounds.log_start));
+                let is_far = answer.jumps.count(start..bounds.high_watermark) > EXACT_OFFSETS_MAX;
                 if is_far && lane.log().is_in_bucket((partition, 0), start) {
                     // Do not search the bucket. Monitoring tools ask often, and must neither wait for the bucket nor
                     // incur bucket request costs.
-                    answer.offset_at = Some(start);
+                    answer.offset_at = Some(backlog_search::unread_from(&answer, start));
                     Search::Done
                 } else if is_far && !lane.log().has_aborted(partition) {
                     Search::BacklogStart(start)
@@ -512,7 +513,8 @@ impl Searching {
             // short, so count it exactly.
             Lookup::Found(Some(found))
                 if matches!(self.search, Search::BacklogStart(_))
-                    && found.offset.advance(EXACT_OFFSETS_MAX) >= self.answer.committed_end =>
+                    && self.answer.jumps.count(found.offset..self.answer.committed_end)
+                        <= EXACT_OFFSETS_MAX =>
             {
                 self.search = Search::Backlog(BacklogSearch::new(found.offset));
                 return;
@@ -522,7 +524,12 @@ impl Searching {
             Lookup::Found(Some(found)) if found.offset < self.answer.committed_end => {
                 // If a record was appended by a leader whose clock was ahead, its age is reported as 0.
                 let age_ms = |time| cx.now.wall.0.saturating_sub(time).max(0).cast_unsigned();
-                self.answer.offset_at = Some(found.offset);
+                self.answer.offset_at = Some(match self.search {
+                    Search::BacklogStart(_) => {
+                        backlog_search::unread_from(&self.answer, found.offset)
+                    }
+                    _ => found.offset,
+                });
                 self.answer.age_ms = found.append_time.map(age_ms);
             }
             Lookup::Found(_) => {}

@@ -35,7 +35,9 @@ use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
 use crate::lanes::Lanes;
 use crate::lanes::batch::{CheckedBatch, NewBatch, deadline_of};
-use crate::lanes::inspection::{BATCH_TOO_LARGE, Inspected, Inspector, storable_bytes_max};
+use crate::lanes::inspection::{
+    BATCH_TOO_LARGE, Inspected, Inspector, RENAMED, storable_bytes_max,
+};
 use crate::lanes::own_batch::append_refusal;
 use crate::lanes::partitions::Partitions;
 use crate::lanes::stage_clock::saturating_ns;
@@ -99,9 +101,14 @@ impl ProduceHandler<'_> {
         request: ProduceRequest,
     ) -> Flow {
         let ProduceRequest { header: produce, is_query, dialect, batch } = request;
-        let Some(lane) = self.partitions.get(produce.partition).map(|found| found.lane()) else {
-            self.connections.refuse(cx, caller, unknown_partition(cx, produce.partition));
-            return Flow::Done;
+        let lane = match self.partitions.get(produce.partition) {
+            Some(found) if found.rules().accepts(produce.name_tag) => found.lane(),
+            found => {
+                let refusal =
+                    found.map_or_else(|| unknown_partition(cx, produce.partition), |_| RENAMED);
+                self.connections.refuse(cx, caller, refusal);
+                return Flow::Done;
+            }
         };
 
         let arrival = Arrival { caller, lane, produce, is_query, dialect };

@@ -68,7 +68,11 @@ pub struct Leadership {
 impl Leadership {
     /// Returns `None` if this shard is not currently serving the partition.
     pub fn of(partition: PartitionId, partitions: &Partitions, lanes: &Lanes) -> Option<Self> {
-        let index = partitions.get(partition)?.lane();
+        Self::of_lane(partitions.get(partition)?.lane(), lanes)
+    }
+
+    /// Returns `None` if this shard is not currently serving as the lane's leader.
+    pub fn of_lane(index: LaneIndex, lanes: &Lanes) -> Option<Self> {
         let lane = &lanes[index];
         lane.serves_as_leader().then(|| Self { lane: index, epoch: lane.log().epoch() })
     }

@@ -348,9 +348,11 @@ impl CoordinatorsHandler<'_> {
         let now = cx.now.monotonic;
         let is_tick = self.coordinators.tick_at <= now;
         if is_tick {
-            self.coordinators.wall.observe(cx.now, &cx.config.groups);
+            self.coordinators.wall.observe(cx.now, cx.config.groups.offsets_retention_ms);
             if cx.fitness.is_peer_far_behind {
-                self.coordinators.wall.on_peer_behind(cx.now, &cx.config.groups);
+                self.coordinators
+                    .wall
+                    .on_peer_behind(cx.now, cx.config.groups.offsets_retention_ms);
             }
             self.coordinators.tick_at = now + IDLE_TICK;
         }

@@ -21,6 +21,7 @@ use corelog_controller::{ConfigKey, RecordLimits, TimestampType, Topic};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{BatchView, Compression, Delays, Effort, RecordSummary};
 use corelog_protocol::compression::{Codec, PackFault};
+use corelog_protocol::ids::NameTag;
 
 use super::batch::NewBatch;
 use crate::step::offload::TaskOwner;
@@ -35,6 +36,12 @@ const SWEEP_EVERY: Nanos = Nanos::from_secs(5);
 
 /// A refusal lists at most this many records of a batch.
 const NAMED_RECORDS_MAX: usize = 1_000;
+
+/// The client treats this error like that for a deleted topic, and looks up the name again.
+pub(crate) const RENAMED: Refusal = Refusal::new(
+    ErrorCode::UnknownPartition,
+    "the partition's topic was deleted, and undeleted under another name; nothing was appended",
+);
 
 pub(crate) const BATCH_TOO_LARGE: Refusal = Refusal::new(
     ErrorCode::BatchTooLarge,
@@ -88,6 +95,7 @@ pub struct BatchRules {
     limits_records: bool,
     /// The topic's retention time. A record's delay must be shorter than this.
     retention_ms: Option<NonZeroU64>,
+    name_tag: NameTag,
 }
 
 impl BatchRules {
@@ -108,7 +116,14 @@ impl BatchRules {
             stamps_append_time: topic.timestamp_type() == TimestampType::LogAppendTime,
             limits_records: topic.record_limits().is_some(),
             retention_ms: topic.settings.retention_ms.and_then(NonZeroU64::new),
+            name_tag: topic.name_tag(),
         }
+    }
+
+    /// Whether a batch with this tag is meant for the topic under its current name.
+    #[inline]
+    pub fn accepts(&self, name_tag: NameTag) -> bool {
+        name_tag.matches(self.name_tag)
     }
 
     /// Whether any valid batch of this size can be appended as it is.

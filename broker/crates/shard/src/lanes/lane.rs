@@ -219,11 +219,11 @@ impl Lane {
                  known and start with an empty data directory"
             }
             (false, true) => {
-                "continuing without its records because of --accept-lost-files; omit that option at the next start"
+                "continuing without its records because of --accept-loss; omit that option at the next start"
             }
             (false, false) => {
                 "the lane is not served; put the file back, or start once with \
-                 --accept-lost-files to give its records up"
+                 --accept-loss to give its records up"
             }
         };
         tracing::error!(
@@ -552,12 +552,12 @@ impl Lane {
         }
     }
 
-    /// If a recovered log still contains partitions of deleted topics, drops those partitions.
-    pub fn drop_deleted_partitions(&mut self, view: &View) {
-        // Iterate over the log's partitions, because the metadata may list far more deleted partitions.
+    /// If a recovered log still contains partitions of purged topics, drops those partitions.
+    pub fn drop_purged_partitions(&mut self, view: &View) {
+        // Iterate over the log's partitions, because the metadata may list far more purged partitions.
         let known = self.log.partitions().map(|(id, _)| id);
-        let deleted: Vec<_> = known.filter(|id| view.state().is_deleted(*id)).collect();
-        deleted.into_iter().for_each(|id| self.log.delete_partition(id));
+        let purged: Vec<_> = known.filter(|id| view.state().is_purged(*id)).collect();
+        purged.into_iter().for_each(|id| self.log.delete_partition(id));
     }
 
     /// Whether a waiting batch could be appended now.

@@ -4,6 +4,7 @@ use corelog_api::{Payload, Refusal, Reply, Report};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::jumps::Jumps;
 use corelog_protocol::message::{FetchPartition, FetchedPartition, OffsetsAnswer, OffsetsQuery};
 
 use crate::Cx;
@@ -148,6 +149,7 @@ impl FetchMerge {
 
 pub(crate) fn refused_offsets(partition: PartitionId, code: ErrorCode) -> OffsetsAnswer {
     OffsetsAnswer {
+        jumps: Jumps::default(),
         partition,
         error: Some(code),
         log_start: Offset(0),

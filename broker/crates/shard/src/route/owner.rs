@@ -38,7 +38,7 @@ pub(crate) fn unknown_partition(cx: &Cx<'_>, partition: PartitionId) -> Refusal 
         // This shard has not opened the partition's lane yet.
         _ => return RECOVERING,
     }
-    // Partition ids are never reused, so a deleted partition is gone for good. Any other unknown partition may have
+    // Partition ids are never reused, so a deleted partition cannot belong to a newer topic. Any other unknown partition may have
     // been created after this view, so the client should retry.
     if cx.config.is_clustered() && !cx.view.state().is_deleted(partition) {
         return Refusal { message: "this broker does not know the partition yet", ..NOT_LEADER };

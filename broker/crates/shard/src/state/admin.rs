@@ -51,7 +51,7 @@ impl ShardState {
     ) -> Result<Next, Refusal> {
         Ok(match request {
             AdminRequest::Call(call) => self.handle_call(cx, caller, subject, call)?,
-            AdminRequest::TopicDeleteById(id) => Next::Change(topics::deletion_by_id(cx.view, id)?),
+            AdminRequest::TopicDeleteById(id) => Next::Change(topics::deletion_by_id(cx, id)?),
             AdminRequest::TopicCheck(check) => Next::Reply(topics::check(cx, subject, check)?),
             AdminRequest::TopicInLanes(placed) => {
                 Next::Change(topics::change_in_lanes(cx, subject, placed)?)
@@ -98,7 +98,9 @@ impl ShardState {
             AdminCall::TopicAlter(alter) => {
                 Next::Change(topics::change(cx, subject, TopicEdit::Alter(alter))?)
             }
-            AdminCall::TopicDelete(delete) => Next::Change(topics::deletion(delete)),
+            AdminCall::TopicDelete(delete) => Next::Change(topics::deletion(cx, delete)),
+            AdminCall::TopicUndelete(undelete) => Next::Change(topics::undeletion(cx, undelete)?),
+            AdminCall::TopicPurge(purge) => Next::Change(topics::purge(cx, purge)?),
             AdminCall::Operate(operate) => Next::Change(topics::operation(operate)),
             AdminCall::AccessChange(change) => Next::Change(access::change(cx, change)?),
             AdminCall::BucketOperate(operate) => {
@@ -107,6 +109,9 @@ impl ShardState {
 
             AdminCall::TopicList(list) => {
                 AdminAnswer::TopicList(topics::list(cx, subject, &list)?).into()
+            }
+            AdminCall::DeletedTopicList(list) => {
+                AdminAnswer::DeletedTopicList(topics::list_deleted(cx, subject, list)?).into()
             }
             AdminCall::TopicDescribe(describe) => {
                 let described = topics::describe(cx, &self.lanes, &describe.name);

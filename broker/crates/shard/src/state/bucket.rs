@@ -16,7 +16,7 @@ use corelog_remote_log::cut::{CutAddress, CutMessage};
 
 use super::ShardState;
 use crate::Cx;
-use crate::cluster::Proposer;
+use crate::cluster::{Proposer, awaits_own_bucket};
 use crate::step::effect::Effect;
 use crate::step::message::ShardMessage;
 use crate::step::turns::Demand;
@@ -64,6 +64,8 @@ pub(super) fn bucket_access(cx: &Cx<'_>) -> Option<BucketAccess> {
         may_evict: record.may_evict(),
         may_list_times: is_upgraded,
         may_repair: is_upgraded,
+        may_keep_trimmed: cx.view.state().settings().version > CLUSTER_VERSION_0_5,
+        stored_attempt: record.points.stored_attempt(),
         repair: repair.map(Arc::new),
         local_age_ms: record.settings.local_retention_ms,
         pack_bytes: pack_bytes(cx),
@@ -119,7 +121,9 @@ impl ShardState {
     }
 
     pub(super) fn wants_bucket_ticks(&self, cx: &Cx<'_>) -> bool {
-        cx.view.state().bucket().is_some_and(|record| record.is_in_use()) || !self.cuts.is_empty()
+        cx.view.state().bucket().is_some_and(|record| record.is_in_use())
+            || !self.cuts.is_empty()
+            || self.controller.is_some() && awaits_own_bucket(cx, cx.view.state())
     }
 
     /// Called at the end of a step. Submits the bucket requests, and charges the budget for the memory that bucket work

@@ -167,6 +167,9 @@ impl ShardState {
         if self.controller().is_some_and(|mut handler| handler.on_recovered(cx, report, random)) {
             self.publish_view(cx);
         }
+        let is_empty =
+            self.controller.as_ref().is_some_and(|controller| controller.is_at_first_start());
+        cx.counters.is_empty = u64::from(is_empty);
     }
 
     /// Called when all entries of lane 0 through this LSN are durable.

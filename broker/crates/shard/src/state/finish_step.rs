@@ -169,7 +169,7 @@ impl ShardState {
                 _ => {
                     self.lanes[lane].log_mut().set_needed_from(first_lsn);
                     // A follower may have copied batches of a topic that has since been deleted.
-                    self.lanes[lane].drop_deleted_partitions(cx.view);
+                    self.lanes[lane].drop_purged_partitions(cx.view);
                 }
             },
             LogEvent::LogStartMoved => {}
@@ -236,7 +236,7 @@ impl ShardState {
     fn on_data_lane_recovered(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
         let next = self.lanes[lane].log().next_lsn();
         self.lanes[lane].log_mut().set_needed_from(next);
-        self.lanes[lane].drop_deleted_partitions(cx.view);
+        self.lanes[lane].drop_purged_partitions(cx.view);
         self.on_log_open(cx, lane);
         self.place_lanes(cx);
     }

@@ -124,12 +124,12 @@ impl ShardState {
         let new = Arc::clone(cx.view);
         let lanes = new.lanes_changed_since(&old);
         for id in new.topics_changed_since(&old) {
-            match (old.state().topic_with_id(id), new.state().topic_with_id(id)) {
-                (Some(was), None) => self.assignment().close_partitions(was),
-                // Unchanged topics are shared between versions.
-                (Some(was), Some(is)) if Arc::ptr_eq(was, is) => {}
-                (_, Some(is)) => self.assignment().open_partitions(cx, is),
-                (None, None) => {}
+            self.assignment().follow_topic(cx, old.state(), id);
+            // Workers that are waiting for the jobs of a deleted topic are refused in the queues' next run.
+            if let Some(deleted) = new.state().deleted_topics().get(id) {
+                for (partition, _) in deleted.topic.partitions() {
+                    self.queues.wake(partition, cx.now.monotonic);
+                }
             }
         }
         self.apply_view_to_lanes(cx, &lanes);

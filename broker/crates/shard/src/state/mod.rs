@@ -318,6 +318,7 @@ impl ShardState {
             Event::FromShard { from, message } => self.on_shard_message(cx, from, *message),
             Event::AddressesResolved { brokers } => self.on_addresses_resolved(cx, &brokers),
             Event::DirectoriesAged { age } => cx.config.age = age,
+            Event::FoundingPermitted => cx.config.may_found = true,
             Event::DiskPaced { directory, until } => {
                 cx.counters.writes_paced += 1;
                 self.lanes.on_disk_paced(directory, cx.now.monotonic, until);

@@ -13,7 +13,8 @@ use corelog_health::activity::ShardTotals;
 use corelog_health::bucket::{BucketReport, FailedRead, KeeperReport, LaneUse, RequestCounts};
 use corelog_health::observation::{ClusterFacts, Depth, Follower, Observation, Totals};
 use corelog_health::report::{Fault, Membership};
-use corelog_protocol::ids::{BrokerId, LaneId, PartitionId};
+use corelog_log::FreedEarly;
+use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::SlowRequests;
 use corelog_remote_log::BucketCounts;
 use corelog_replica::Traffic;
@@ -78,6 +79,10 @@ impl Shard {
             });
         }
         observation.faults.extend(state.degraded.faults(cx));
+        let controller = state.controller.as_ref();
+        observation
+            .faults
+            .extend(controller.and_then(|controller| controller.purge_fault(now.monotonic)));
         if cx.view.access().disk_quotas().next().is_some() {
             observation.grown_partitions = state.grown_partitions(&observation.traffic);
         }
@@ -151,6 +156,7 @@ impl ShardState {
         brokers.insert(cx.config.broker, Some(cx.config.advertise));
         let voters = controller.members().into_iter().flat_map(|members| members.voters.iter());
         Some(ClusterFacts {
+            bucket_url: cx.config.bucket.url.clone(),
             now: cx.now,
             me: cx.config.broker,
             own_record: crate::cluster::own_record(cx.config),
@@ -226,6 +232,10 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation)
     }
     if lane.log().is_disk_full() {
         into.faults.push(Fault::LogFull { directory });
+    }
+    if let Some(FreedEarly { partition, offsets }) = lane.log().freed_early(now) {
+        let (first, last) = (offsets.start, Offset(offsets.end.0 - 1));
+        into.faults.push(Fault::FreedEarly { partition: *partition, first, last });
     }
     let is_incomplete = id != LaneId::METADATA && lane.log().has_incomplete_segment();
     if is_incomplete || lane.log().is_damaged() || lane.log().is_repairing() {

@@ -18,6 +18,7 @@ use corelog_replica::{DiskUsage, ErasureProgress, LaneReport, ReplicaUsage};
 
 use super::ShardState;
 use super::bucket::bucket_access;
+use crate::admin::space::deleted_usage;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::lanes::leftovers::{Disposal, LaneFolder, Leftovers};
@@ -219,7 +220,7 @@ impl ShardState {
         // the files of those lanes must exist too.
         let has_served_alone = !cx.config.is_clustered()
             && state.is_first_lane(id)
-            && state.topics().values().next().is_some();
+            && state.stored_topics().next().is_some();
         config.must_exist = has_served_alone || cx.is_inherited(id);
         let mut log = Log::new(config, Random::new(cx.random.next_u64()), cx.config.secret.clone());
         log.pause_cleaning(self.space.is_cleaner_paused());
@@ -294,6 +295,9 @@ impl ShardState {
         for lane in self.lanes.data_lanes() {
             self.report_replica(cx, lane);
         }
+        for usage in deleted_usage(cx, &self.lanes) {
+            self.report_lane(cx, LaneReport::Deleted(usage));
+        }
         if cx.config.shard == ShardId(0) {
             self.report_lane(cx, LaneReport::Disks(disks));
         }
@@ -305,8 +309,8 @@ impl ShardState {
         }
         let lane = &mut self.lanes[index];
         if lane.log().erasure_state().is_some() {
-            // A follower may have copied batches of a deleted topic since the last report.
-            lane.drop_deleted_partitions(cx.view);
+            // A follower may have copied batches of a purged topic since the last report.
+            lane.drop_purged_partitions(cx.view);
         }
         let erased_segments = lane.log().erasure_state().filter(|state| state.bytes_left == 0);
         let is_in_journal = erased_segments

@@ -13,7 +13,7 @@ use corelog_controller::nodes::KafkaEndpoint;
 use corelog_controller::{BrokerOptions, State};
 use corelog_coordinator::group::GroupSettings;
 pub use corelog_kafka::Settings as KafkaSettings;
-use corelog_log::LogSettings;
+use corelog_log::{BucketConfig, LogSettings};
 use corelog_protocol::batch::PRODUCER_EPOCH_MAX;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use corelog_protocol::pool::ShardLayout;
@@ -88,6 +88,8 @@ pub struct ShardConfig {
     /// How long a broker without metadata waits before it bootstraps a cluster. If a cluster already exists, the delay
     /// allows its members to contact this broker, even if they are missing from the configuration.
     pub founding_delay: Nanos,
+    /// If false, a new cluster is bootstrapped only after [`super::event::Event::FoundingPermitted`].
+    pub may_found: bool,
     /// Whether the operator accepts losing the records that existed only in lost files. If not, the affected lanes are
     /// not served.
     pub accepts_lost_files: bool,
@@ -109,6 +111,7 @@ pub struct ShardConfig {
     /// If a broker or disk is absent for this long, its replicas are rebuilt elsewhere. `None` disables self-healing.
     pub replace_after: Option<Nanos>,
     pub groups: GroupSettings,
+    pub bucket: BucketConfig,
     pub transactions: TransactionSettings,
     pub kafka: KafkaSettings,
     /// Whether to record stage time histograms and the slowest requests.
@@ -174,6 +177,7 @@ impl ShardConfig {
             cluster_brokers: Vec::new(),
             join: false,
             founding_delay: Nanos(0),
+            may_found: true,
             accepts_lost_files: false,
             advertise: SocketAddr::from((Ipv4Addr::LOCALHOST, limits::PORT_DEFAULT)),
             kafka_endpoint: None,
@@ -184,6 +188,7 @@ impl ShardConfig {
             balance: None,
             replace_after: None,
             groups: GroupSettings::default(),
+            bucket: BucketConfig::default(),
             transactions: TransactionSettings::default(),
             kafka: KafkaSettings::default(),
             records_requests: true,

@@ -3,7 +3,7 @@
 
 macro_rules! counters {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// Counts since shard startup. Values never decrease, except `age_registered`.
+        /// Counts since shard startup. Values never decrease, except the last three.
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         pub struct ShardCounters {
             $($(#[$doc])* pub $name: u64,)*
@@ -197,10 +197,15 @@ counters! {
     leaders_balanced,
     /// Lane copies, transfers and additions started by self-healing.
     healing_steps,
+    /// Deleted topics that were purged before their grace period ended, for lack of disk space or room in the metadata.
+    topics_purged_early,
     /// Restore point attempts that the controller started, and restore points that resulted from them.
     restore_point_attempts,
     restore_points,
+    views_applied,
+    /// 1 on shard 0 while this broker has never had metadata, and while all other brokers agree that none of them has.
+    is_empty,
+    are_all_empty,
     /// The age of the data directories, as recorded in the metadata. Set only on shard 0 in a cluster.
     age_registered,
-    views_applied,
 }

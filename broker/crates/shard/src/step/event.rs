@@ -56,6 +56,8 @@ pub enum Event {
     /// The driver has incremented the age stored in the data directories, and fsynced it. Only shard 0 gets this event.
     /// A directory with an outdated age was restored from an old copy.
     DirectoriesAged { age: u32 },
+    /// The bucket has no restore points, so brokers that are all empty may bootstrap a new cluster.
+    FoundingPermitted,
     /// A file in this data directory was removed or replaced while the broker was running. Nothing more may be written
     /// there.
     DirectoryLost { directory: DirectoryId },

@@ -50,7 +50,7 @@ pub(super) fn actor(
 }
 
 impl Effects {
-    pub(super) fn audit(&mut self, event: AuditEvent) {
+    pub(crate) fn audit(&mut self, event: AuditEvent) {
         self.push(Effect::Audit(Box::new(event)));
     }
 }

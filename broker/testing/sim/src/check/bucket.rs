@@ -1,12 +1,12 @@
 //! Checks the batches in the bucket. A pack contains only committed batches, and every live batch that has been evicted
-//! from disk is in a pack (I27, I28). The check reads packs as plain entries, without trusting any catalog.
+//! from disk is in a pack, from which a broker has read it back intact (I27, I28). The check reads packs as plain entries, without trusting any catalog.
 
 use std::collections::BTreeMap;
 
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::ids::{Offset, PartitionId};
 
-use super::entries::entries;
+use super::entries::{entries, entry_positions};
 use super::expired::Expired;
 use crate::trace::{Checked, Violation};
 
@@ -15,8 +15,8 @@ type Place = (PartitionId, Offset);
 #[derive(Debug, Default)]
 pub struct BucketCheck {
     batches: BTreeMap<Place, CommittedBatch>,
-    /// The batches in each existing pack, by pack name.
-    packs: BTreeMap<Box<str>, Vec<Place>>,
+    /// The batches in each existing pack and their positions, by pack name.
+    packs: BTreeMap<Box<str>, Vec<(Place, usize)>>,
     pub evictions_looked: u64,
 }
 
@@ -24,13 +24,14 @@ pub struct BucketCheck {
 struct CommittedBatch {
     header: EntryHeader,
     pack_count: u32,
+    is_read_back: bool,
 }
 
 impl BucketCheck {
     pub fn on_committed_batch(&mut self, header: &EntryHeader) {
         self.batches.insert(
             (header.partition, header.base_offset),
-            CommittedBatch { header: *header, pack_count: 0 },
+            CommittedBatch { header: *header, pack_count: 0, is_read_back: false },
         );
     }
 
@@ -43,7 +44,7 @@ impl BucketCheck {
     pub fn on_pack_stored(&mut self, name: &str, content: &[u8]) -> Checked {
         super::forgeries::check(content, "uploaded")?;
         let mut places = Vec::new();
-        for (header, _) in entries(content) {
+        for ((header, _), position) in entries(content).zip(entry_positions(content, 0)) {
             let place = (header.partition, header.base_offset);
             match self.batches.get_mut(&place) {
                 Some(batch)
@@ -58,7 +59,7 @@ impl BucketCheck {
                     ));
                 }
             }
-            places.push(place);
+            places.push((place, position));
         }
 
         if places.is_empty() {
@@ -68,8 +69,20 @@ impl BucketCheck {
         Ok(())
     }
 
+    /// Called when the store has returned these bytes of a pack, starting at `start`.
+    pub fn on_pack_read(&mut self, name: &str, start: usize, bytes: &[u8]) {
+        for (place, position) in self.packs.get(name).into_iter().flatten() {
+            let entry = position.checked_sub(start).and_then(|at| entries(bytes.get(at..)?).next());
+            if entry.is_some_and(|(header, body)| {
+                header.check_body(body).is_ok() || header.is_lost(body)
+            }) {
+                self.batches.entry(*place).and_modify(|batch| batch.is_read_back = true);
+            }
+        }
+    }
+
     pub fn on_deleted(&mut self, name: &str, expired: &Expired) -> Checked {
-        for place in self.packs.remove(name).unwrap_or_default() {
+        for (place, _) in self.packs.remove(name).unwrap_or_default() {
             let Some(batch) = self.batches.get_mut(&place) else { continue };
             batch.pack_count -= 1;
             if batch.is_lost(expired) {
@@ -84,8 +97,12 @@ impl BucketCheck {
 
     /// Whether a pack contains a batch that has been evicted from disk.
     pub fn has_evicted(&self, name: &str, expired: &Expired) -> bool {
-        let mut batches =
-            self.packs.get(name).into_iter().flatten().filter_map(|place| self.batches.get(place));
+        let mut batches = self
+            .packs
+            .get(name)
+            .into_iter()
+            .flatten()
+            .filter_map(|(place, _)| self.batches.get(place));
         batches.any(|batch| expired.is_evicted(&batch.header))
     }
 
@@ -104,6 +121,13 @@ impl BucketCheck {
                     "I27",
                     format!("{:?} is evicted, and in no pack", batch.header),
                 ));
+            }
+            if !batch.is_read_back
+                && expired.is_evicted(&batch.header)
+                && !expired.is_dead(&batch.header)
+            {
+                let text = format!("{:?} is evicted, and was never read back intact", batch.header);
+                return Err(Violation::new("I27", text));
             }
         }
         Ok(())

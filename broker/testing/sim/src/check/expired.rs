@@ -1,5 +1,5 @@
 //! Tracks the entries and records that the cleaner may remove (I1, I3): those below a committed log start offset, those
-//! of deleted topics, and jobs whose removal is committed. In compacted topics, it may also remove tombstones, and
+//! of purged topics, and jobs whose removal is committed. In compacted topics, it may also remove tombstones, and
 //! records superseded by a later committed record with the same key. Batches below a committed local start offset may
 //! be evicted from disk too, and `bucket.rs` checks that the bucket has them.
 
@@ -109,7 +109,7 @@ impl Expired {
         let records = self.take_effective(partition, content);
         if self
             .state
-            .topic_of(partition)
+            .stored_topic_of(partition)
             .is_some_and(|topic| topic.settings.cleanup.policy.compacts())
         {
             for record in records {
@@ -221,7 +221,7 @@ impl Expired {
     pub fn is_dead(&self, header: &EntryHeader) -> bool {
         let start = self.log_start(header.partition);
         let mut offsets = header.base_offset.max(start).0..header.next_offset().0;
-        self.state.is_deleted(header.partition)
+        self.state.is_purged(header.partition)
             || offsets.all(|offset| self.may_be_compacted(header.partition, offset))
     }
 

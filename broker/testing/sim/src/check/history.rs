@@ -133,6 +133,11 @@ impl History {
         self.topics[topic].deleted = true;
     }
 
+    /// Restores all guarantees for this topic, including those for the records from before its deletion (I35).
+    pub fn on_undeleted(&mut self, topic: usize) {
+        self.topics[topic].deleted = false;
+    }
+
     pub fn is_deleted(&self, topic: usize) -> bool {
         self.topics[topic].deleted
     }

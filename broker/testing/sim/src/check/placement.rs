@@ -1,5 +1,5 @@
 //! I16 for moved replicas and erased topics: a broker keeps no files for a replica that has moved away, and no file
-//! contains a deleted topic's batch once its lane's erasure is complete.
+//! contains a purged topic's batch once its lane's erasure is complete.
 
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ pub fn check_freed(state: &State, broker: BrokerId, files: &Files) -> Checked {
 pub struct ErasureCheck {
     /// The latest metadata of any broker.
     latest: State,
-    /// For each running erasure, the metadata from before it started. The topics that were already deleted by then must
+    /// For each running erasure, the metadata from before it started. The topics that were already purged by then must
     /// disappear.
     running: BTreeMap<LaneId, (u64, State)>,
     pub looked: u64,
@@ -89,7 +89,7 @@ fn check_erased(before: &State, lane: LaneId, broker: BrokerId, files: &Files) -
             continue;
         };
         let mut batches = headers.into_iter().filter(|header| header.kind == EntryKind::Batch);
-        if let Some(header) = batches.find(|header| before.is_deleted(header.partition)) {
+        if let Some(header) = batches.find(|header| before.is_purged(header.partition)) {
             let text = format!(
                 "the erasure of lane {lane} is over, and {file:?} of broker {broker} has {header:?}"
             );

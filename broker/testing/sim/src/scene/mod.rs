@@ -380,6 +380,14 @@ impl World {
         is_sent
     }
 
+    /// Returns the lane and cluster faults that the shards report to the broker's health checks.
+    pub fn faults(&mut self) -> Vec<Fault> {
+        let now = self.now;
+        let faults_of =
+            |node: &mut Node| node.shard.observe(now, &mut node.memory, Depth::Lanes).faults;
+        self.nodes.iter_mut().flat_map(faults_of).collect()
+    }
+
     /// Returns the group, queue and transaction faults that the shards report to the broker's health checks.
     pub fn consumer_faults(&mut self) -> Vec<Fault> {
         let mut faults = Vec::new();

@@ -161,6 +161,7 @@ pub fn samples() -> [Vec<u8>; 3] {
                 clock_steps: vec![ClockStep { lsn: 2, time: 70, jump_ms: -9_000 }],
                 compactions: vec![CompactionOffset::default()],
                 tier: None,
+                jumps: Default::default(),
             },
             transactions: Default::default(),
         }),

@@ -41,7 +41,7 @@ pub enum Role {
     Producer(usize),
     /// The consumer with this index in the plan.
     Consumer(usize),
-    /// Repeatedly creates, fills and deletes a topic.
+    /// Repeatedly creates, fills and deletes a topic, and then undeletes or purges some.
     Churn,
     /// Hides forged entries, write groups and footers in its records.
     Forger,

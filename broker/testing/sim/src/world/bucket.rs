@@ -71,6 +71,12 @@ impl World {
             self.check(checked);
             self.damage_bucket(&request);
         }
+        if let (BucketRequest::Get { name, range }, Ok(BucketDone::Read(bytes))) =
+            (&request, &result)
+        {
+            let start = range.as_ref().map_or(0, |range| range.start as usize);
+            self.checks.commits.bucket.on_pack_read(name, start, bytes);
+        }
         let Some(caller) = caller else { return };
 
         if let Ok(BucketDone::Read(bytes)) = &mut result

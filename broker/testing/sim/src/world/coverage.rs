@@ -25,6 +25,8 @@ const ALL: &[&str] = &[
     "records of unknown fate",
     "records failed for certain",
     "topics deleted",
+    "topics undeleted",
+    "topics purged",
     "partitions added",
     "log_starts_moved",
     "fragments",

@@ -258,6 +258,10 @@ impl World {
         config.options.pools = pools.to_vec();
         config.log.lanes_per_shard = self.plan.lanes_per_shard.into();
         config.log.segment_bytes = self.plan.segment_bytes;
+        // Some grace periods end during the run, so that expiry races with undeletes.
+        if self.plan.seed.is_multiple_of(3) {
+            config.log.delete_grace_ms = 400;
+        }
         // The smallest journal wraps around every few writes. The largest has room for the forger's records.
         config.journal_bytes = match self.plan.seed % 11 {
             0 => None,

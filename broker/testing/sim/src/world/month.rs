@@ -84,11 +84,7 @@ impl Plan {
         }
         // Undo every clock jump at the end of the run, so that retention can catch up. A broker with a wrong clock expires no
         // records, and cannot hand over its leaderships if the operator has drained all other brokers.
-        for (_, fault) in plan.faults.clone() {
-            if let FaultKind::WallJump { broker, millis } = fault {
-                plan.faults.push((plan.end, FaultKind::WallJump { broker, millis: -millis }));
-            }
-        }
+        plan.undo_clock_jumps();
         for _ in 0..random.below(3) {
             let (broker, at) =
                 (random.below(brokers as u64) as usize, QUIET_START / 4 + random.below(length));
@@ -160,7 +156,7 @@ impl World {
                 (0..).zip(log).filter_map(|(lsn, id)| self.checks.disks.known(lane, id.epoch, lsn));
             for header in known.map(|it| &it.header).filter(|it| it.kind == EntryKind::Batch) {
                 let settings =
-                    expired.state().topic_of(header.partition).map(|topic| topic.settings);
+                    expired.state().stored_topic_of(header.partition).map(|topic| topic.settings);
                 let is_lazy = settings.is_some_and(|it| {
                     it.cleanup.policy.compacts() && it.cleanup.lag_ms_max.is_none()
                 });

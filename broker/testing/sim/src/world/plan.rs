@@ -504,6 +504,11 @@ impl Plan {
         Self { has_transactions: true, disk_bytes: ROOMY_BYTES, ..self }.with_full_disks()
     }
 
+    /// Whether the disks are so large that no workload can fill them.
+    pub fn has_roomy_disks(&self) -> bool {
+        self.disk_bytes >= ROOMY_BYTES
+    }
+
     /// The layout of the brokers' Kafka listeners, if any client needs them.
     pub fn kafka_listeners(&self) -> Option<NodeLayout> {
         self.kafka.or(self.has_transactions.then_some(NodeLayout::Brokers))

@@ -14,7 +14,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{CleanupPolicy, Fetch, FetchPartition, FetchReply, is_state_topic};
 use corelog_remote_log::inspection::find_defects;
 use corelog_remote_log::point;
-use corelog_restore::PointChoice;
+use corelog_restore::{PointChoice, RestoreError};
 
 use super::World;
 use crate::bucket::SimBucket;
@@ -53,6 +53,8 @@ struct Sample {
     time: Wall,
     /// The restore point contains at least these records.
     ends: Ends,
+    /// The topic whose trims the restore undoes, if the restore point has it.
+    topic: Option<String>,
 }
 
 /// A restored broker's responses for one partition.
@@ -102,7 +104,13 @@ impl World {
             let ends =
                 points.attempts.get(&broker).map(|(_, ends)| ends.clone()).unwrap_or_default();
             let objects = self.store.objects.snapshot();
-            points.samples.push(Sample { objects, choice: PointChoice::Newest, time, ends });
+            points.samples.push(Sample {
+                objects,
+                choice: PointChoice::Newest,
+                time,
+                ends,
+                topic: None,
+            });
         }
     }
 
@@ -163,7 +171,18 @@ impl World {
             choices.push(PointChoice::Newest);
         }
         for choice in choices {
-            samples.push(Sample { objects: objects.clone(), choice, time, ends: Ends::new() });
+            let topics = self.checks.commits.expired.state().topics();
+            let topic =
+                topics.values().nth(self.random.below(2 * topics.size() as u64 + 1) as usize);
+            let topic = topic.map(|topic| topic.name.to_string());
+            let topic = topic.filter(|name| choice != PointChoice::Newest && !is_state_topic(name));
+            samples.push(Sample {
+                objects: objects.clone(),
+                choice,
+                time,
+                ends: Ends::new(),
+                topic,
+            });
         }
 
         for sample in samples {
@@ -176,9 +195,16 @@ impl World {
     fn check_restore(&self, sample: &Sample) -> Checked {
         let request = corelog_restore::Request { point: sample.choice, ..request(sample.time) };
         let segment_bytes = self.plan.segment_bytes.max(1 << 20);
-        let (mut cluster, restored) = restore(&sample.objects, &request, move |config| {
-            config.log.segment_bytes = segment_bytes
-        })
+        let restore_topic = |topic| {
+            let request = corelog_restore::Request { topic, ..request.clone() };
+            restore(&sample.objects, &request, move |config| {
+                config.log.segment_bytes = segment_bytes
+            })
+        };
+        let (mut cluster, restored) = match restore_topic(sample.topic.clone()) {
+            Err(RestoreError::NoSuchTopic(_)) => restore_topic(None),
+            result => result,
+        }
         .or_else(|error| violation(format!("a restore has failed: {error}")))?;
         cluster.pass(SETTLING);
 
@@ -215,7 +241,7 @@ impl World {
     ) -> Result<(), String> {
         let (commits, end) = (&self.checks.commits, bounds.next_offset);
         // The restore point's metadata may be newer than its cut, but not older.
-        if commits.expired.state().is_deleted(partition) && found.batches.is_empty() {
+        if commits.expired.state().is_purged(partition) && found.batches.is_empty() {
             return Ok(());
         }
         if let Some(wanted) = ends.get(&partition.0).filter(|wanted| end.0 < **wanted) {

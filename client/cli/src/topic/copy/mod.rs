@@ -55,8 +55,8 @@ pub struct CopyTopic {
     #[arg(long, value_name = "TOPIC")]
     to: Option<String>,
     /// Skip the records that the other cluster cannot read, instead of stopping at the first one.
-    #[arg(long)]
-    skip_lost: bool,
+    #[arg(long, alias = "skip-lost")]
+    accept_loss: bool,
 }
 
 #[derive(Serialize)]
@@ -67,7 +67,7 @@ struct Copied {
     /// Number of records that an earlier run has stored.
     records_found: u64,
     finished_jobs_left_out: u64,
-    /// Number of source offsets that `--skip-lost` has skipped.
+    /// Number of source offsets that `--accept-loss` has skipped.
     lost_offsets: u64,
     /// Groups for which all source offsets are now in the target.
     groups: Vec<String>,
@@ -131,7 +131,7 @@ pub fn run(Runner { context, output }: Runner<'_>, command: &CopyTopic) -> Resul
         Side { session: &session, info: create_target(&session.admin, name, &source.info)? };
 
     let mut partitions = plan_partitions(&source.info, bounds, &readers);
-    let mut transfer = Transfer::new(&source, &target, command.skip_lost, output.progress());
+    let mut transfer = Transfer::new(&source, &target, command.accept_loss, output.progress());
     let records_found = transfer.pass_earlier_copy(&mut partitions)?;
     let records = transfer.copy(&mut partitions)?;
 

@@ -247,7 +247,7 @@ impl<'a> Transfer<'a> {
         if !self.skips_lost {
             return Err(Failure::from(failure)
                 .about("the source")
-                .fix("to copy the other records, repeat the command with --skip-lost"));
+                .fix("to copy the other records, repeat the command with --accept-loss"));
         }
         self.progress.say(format!("skipping lost records of {failure}"));
         Ok(end)

@@ -121,7 +121,10 @@ fn topic_commands_create_list_describe_alter_and_delete() {
 
     let unsure = host.run(&["topic", "delete", "orders"]);
     assert_eq!(unsure.code, Some(2), "no terminal for the confirmation");
-    assert_eq!(host.ok(&["topic", "delete", "orders", "--yes"], ""), "deleted topic orders\n");
+    assert_eq!(
+        host.ok(&["topic", "delete", "orders", "--yes"], ""),
+        "deleted topic orders; `corelog topic undelete orders` brings it back within 3 days\n"
+    );
     assert_eq!(host.run(&["topic", "describe", "orders"]).code, Some(4));
 }
 

@@ -53,6 +53,7 @@ impl Surroundings {
         Context {
             now: self.now,
             readable: self.readable.clone(),
+            jumps: Default::default(),
             partition: PartitionId(1),
             budget,
             journal: &mut self.journal,

@@ -253,7 +253,7 @@ impl Lane {
             let start = self.log_starts.get(&batch.partition).copied().unwrap_or_default();
             let (usage, bytes) =
                 (self.partitions.entry(batch.partition).or_default(), batch.entry_bytes() as u64);
-            if batch.next_offset() <= start || metadata.is_deleted(batch.partition) {
+            if batch.next_offset() <= start || metadata.is_purged(batch.partition) {
                 usage.dead_bytes += bytes;
             } else {
                 usage.records += u64::from(records).min(batch.next_offset().0 - start.0);

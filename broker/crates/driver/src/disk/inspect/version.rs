@@ -44,7 +44,7 @@ pub(crate) fn check_no_restore_point(paths: &[PathBuf]) -> Result<(), StartError
     let Some(record) = record.filter(|record| record.has_own_point()) else { return Ok(()) };
 
     Err(ConfigError(format!(
-        "The bucket {} may have the records that --accept-lost-files gives up. `corelogd recover DIRECTORY... \
+        "The bucket {} may have the records that --accept-loss gives up. `corelogd recover DIRECTORY... \
          --dry-run` compares stopped brokers with it, and `corelogd restore` brings its records back. \
          To give them up anyway, add --ignore-bucket.",
         record.url

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use corelog_base::io::time::Wall;
 use corelog_controller::State;
 use corelog_log::{LogConfig, LogSettings};
 use corelog_protocol::batch::RECORDS_PER_BATCH_MAX;
@@ -37,23 +38,33 @@ pub(super) fn mend(
 
     // A group's offsets may refer to any lane, so all ends must be known before the first journal is patched.
     let mut bounds = BTreeMap::new();
+    let mut ranges = BTreeMap::new();
     let mut homes = Vec::new();
-    for lane in local_lanes(survivors, plan)? {
+    let mut newest_append_time = Wall(0);
+    let mut lanes = local_lanes(survivors, plan)?;
+    lanes.sort_by_key(|lane| plan.starts_empty(lane.config.lane));
+    for lane in lanes {
         let mut log = match lane.open() {
             // Skip the unreadable lane, because the broker will not serve it either.
             Err(OfflineError::Unreadable) if lane.config.accepts_lost_files => continue,
             opened => opened.map_err(|error| lane.failed(&error))?,
         };
-        if plan.starts_empty(lane.config.lane) {
-            for batch in jumps.longest().batches(metadata, lane.config.lane) {
-                log.append(&batch).map_err(|error| lane.failed(&error))?;
-            }
-        }
-
         let mut partitions = partitions_in(metadata, lane.config.lane);
         bounds.extend(partitions.iter().filter_map(|id| Some((*id, log.open_partition(*id)?))));
-        log.finish(&jumps.batches(metadata, lane.config.lane))
+
+        let size = if plan.starts_empty(lane.config.lane) {
+            // The lane has no time of its own.
+            jumps.for_lost_lane().aged(newest_append_time, wall_now())
+        } else {
+            newest_append_time = newest_append_time.max(log.recovered_append_time());
+            jumps.aged(log.recovered_append_time(), wall_now())
+        };
+        let end_of = |partition| bounds.get(&partition).map(|bounds| bounds.next_offset);
+        let lane_jumps = size.in_lane(metadata, lane.config.lane, end_of);
+        log.append_jumps(&lane_jumps)
+            .and_then(|()| log.finish(&[]))
             .map_err(|error| lane.failed(&error))?;
+        ranges.extend(lane_jumps.ranges);
 
         partitions
             .retain(|id| metadata.topic_of(*id).is_some_and(|topic| is_state_topic(&topic.name)));
@@ -62,7 +73,7 @@ pub(super) fn mend(
         }
     }
 
-    let mut journals = Journals::new(metadata, &bounds, jumps, wall_now());
+    let mut journals = Journals::new(metadata, &bounds, &ranges, wall_now());
     for (lane, partitions) in homes {
         let failed = |error| lane.failed(&error);
         let mut log = lane.open().map_err(failed)?;
@@ -106,7 +117,7 @@ fn local_lanes(survivors: &Survivors, plan: &Plan) -> Result<Vec<LocalLane>, Sta
 }
 
 fn partitions_in(metadata: &State, lane: LaneId) -> Vec<PartitionId> {
-    let all = metadata.topics().values().flat_map(|topic| topic.partitions());
+    let all = metadata.stored_topics().flat_map(|topic| topic.partitions());
     all.filter(|(_, place)| place.lane == lane).map(|(id, _)| id).collect()
 }
 
@@ -119,7 +130,7 @@ impl LocalLane {
         let advice = match error {
             OfflineError::Unwritable => "Free some space or repair the disk, and run this again.",
             OfflineError::LostFile | OfflineError::Unreadable => {
-                "Put the files back and run this again, or give them up with --accept-lost-files."
+                "Put the files back and run this again, or give them up with --accept-loss."
             }
         };
         let (lane, directory) = (self.config.lane, self.directory.display());

@@ -15,7 +15,7 @@ use corelog_log::{
 use corelog_protocol::entry::{Entries, EntryHeader, EntryKind};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::secret::Secret;
-use corelog_restore::{HeapMemory, NewBatch};
+use corelog_restore::{HeapMemory, LaneJumps, NewBatch};
 
 use crate::broker::random_u128;
 use crate::disk::offline::OfflineDisk;
@@ -137,7 +137,19 @@ impl OfflineLog {
         Ok(())
     }
 
-    pub fn append(&mut self, batch: &NewBatch) -> Result<(), OfflineError> {
+    pub fn recovered_append_time(&self) -> Wall {
+        self.log.recovered_append_time()
+    }
+
+    pub fn append_jumps(&mut self, jumps: &LaneJumps) -> Result<(), OfflineError> {
+        jumps.batches().try_for_each(|batch| self.append(&batch))?;
+        while !self.call(|log, io| log.list_jumps(io, jumps.listed())) {
+            self.next_event()?;
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, batch: &NewBatch) -> Result<(), OfflineError> {
         self.open_partition(batch.partition);
         let entry = NewEntry {
             kind: EntryKind::Batch.to_wire(),

@@ -125,7 +125,7 @@ impl Plan {
     /// The partitions in a lane, as `topic/number`.
     fn partitions_in(&self, lane: LaneId) -> String {
         let mut names = Vec::new();
-        for topic in self.metadata.topics().values() {
+        for topic in self.metadata.stored_topics() {
             let numbered = topic
                 .partitions()
                 .enumerate()
@@ -174,7 +174,7 @@ impl Plan {
                 None => "is not on any survivor. It starts empty",
                 Some(copy) if copy.is_damaged => {
                     "has damaged files, which `corelogd inspect` names. The recovery may need \
-                     --accept-lost-files"
+                     --accept-loss"
                 }
                 Some(copy) if !copy.is_complete => {
                     "was being copied or had been removed, and may lack its newer records"

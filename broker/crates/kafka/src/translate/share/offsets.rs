@@ -68,7 +68,7 @@ fn find_partition(
 }
 
 fn uuid_of(broker: &Broker, topic: Result<&Topic, GroupFailure>) -> Uuid {
-    topic.map(|topic| ids::topic_uuid(broker.identity().cluster, topic.id)).unwrap_or_default()
+    topic.map(|topic| ids::topic_uuid(broker.identity().cluster, topic)).unwrap_or_default()
 }
 
 pub async fn describe_share_group_offsets(
@@ -156,8 +156,9 @@ async fn describe_topic(
             // The partition was added later and no member has created its queue yet, so all its records are pending.
             Ok((partition, None)) if has_queue => match readable_offsets(broker, partition).await {
                 Ok(offsets) => {
-                    answer.start_offset = offsets.start.0.cast_signed();
-                    answer.lag = offsets.end.0.saturating_sub(offsets.start.0).cast_signed();
+                    answer.start_offset = offsets.log_start.0.cast_signed();
+                    answer.lag =
+                        offsets.jumps.count(offsets.log_start..offsets.committed_end).cast_signed();
                 }
                 Err(refusal) => {
                     (answer.error_code, answer.error_message) =

@@ -1,7 +1,5 @@
 //! Creates the queues of a share group, and asks their leaders about them.
 
-use std::ops::Range;
-
 use corelog_api::refusal::QUEUE_CREATION_DENIED;
 use corelog_api::{AdminRequest, LeaderRequest, Refusal, Reply};
 use corelog_controller::{GroupConfigs, OffsetReset, Topic};
@@ -109,11 +107,10 @@ pub async fn ensure_queues(
 pub async fn readable_offsets(
     broker: &Broker,
     partition: PartitionId,
-) -> Result<Range<Offset>, Refusal> {
+) -> Result<OffsetsAnswer, Refusal> {
     let results =
         call_leaders(broker, &[LeaderRequest::FirstFrom { partition, timestamp: 0 }]).await;
-    let answer = offsets_of(results.into_iter().next().ok_or(WRONG_REPLY)?)?;
-    Ok(answer.log_start..answer.committed_end)
+    offsets_of(results.into_iter().next().ok_or(WRONG_REPLY)?)
 }
 
 fn offsets_of(result: Result<Reply, Refusal>) -> Result<OffsetsAnswer, Refusal> {

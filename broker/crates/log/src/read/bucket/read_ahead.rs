@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use corelog_base::io::bucket::BucketError;
+use corelog_base::io::bucket::{BucketError, BucketErrorKind};
 use corelog_base::io::memory::{Memory, Piece};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_protocol::batch::BatchHeader;
@@ -118,6 +118,8 @@ enum Progress {
 
 /// The request for a chunk.
 struct Load {
+    /// Whether the offsets are corrupt on disk, and are read from the backup instead of the remote log.
+    is_in_backup: bool,
     partition: PartitionId,
     from: Offset,
     /// Every transaction with a batch below this offset has ended.
@@ -499,7 +501,9 @@ impl Load {
             .aborted_in(partition)
             .filter(|range| range.first < limit && range.last >= limit)
             .map(|range| range.range());
+        let listed = cx.tail.housekeeping.tier.as_ref()?.partition(partition);
         (from < limit).then(|| Self {
+            is_in_backup: from >= listed.remote_log_end,
             partition,
             from,
             limit,
@@ -511,25 +515,41 @@ impl Load {
     }
 
     async fn run(self, index: Index) -> Result<Option<Chunk>, BucketError> {
+        match self.read(&index).await {
+            // The backup is a second chance for offsets that the disks have lost, so a reader must not wait for its repair.
+            Err(error) if self.is_in_backup && error.kind != BucketErrorKind::Unavailable => {
+                Ok(Some(self.lost(index.bucket()).await))
+            }
+            read => read,
+        }
+    }
+
+    /// An empty chunk, whose range `serve` reports as `MarkedLost`.
+    async fn lost(&self, bucket: &Bucket) -> Chunk {
+        Chunk {
+            extents: Vec::new(),
+            end: self.limit,
+            aborted: Vec::new(),
+            load_bytes: 0,
+            used_at: Monotonic(0),
+            progress: Progress::Unread,
+            read_end: self.from,
+            is_read_on: false,
+            memory: bucket.reserve_for_read(0).await,
+        }
+    }
+
+    async fn read(&self, index: &Index) -> Result<Option<Chunk>, BucketError> {
+        // In the backup, an entry that was corrupt before its upload leaves a hole, just as compaction does. So only the
+        // extent with the very offset is used, and anything else counts as lost.
+        let index = if self.is_in_backup { index.of_backup() } else { index.clone() };
         let found = index.find(self.partition, self.from, |_| true).await?;
+        let found = found.filter(|found| !self.is_in_backup || found.first().0.first <= self.from);
         let bucket: &Bucket = index.bucket();
-        // The root does not list this offset. If an operator has accepted the loss of any object (`has_lost_objects`),
-        // treat the offset as lost: return an empty chunk, whose range `serve` reports as `MarkedLost`. Otherwise
-        // return an error.
         let Some(found) = found else {
-            let (memory, used_at) = (bucket.reserve_for_read(0).await, Monotonic(0));
-            let lost = Chunk {
-                extents: Vec::new(),
-                end: self.limit,
-                aborted: Vec::new(),
-                load_bytes: 0,
-                used_at,
-                progress: Progress::Unread,
-                read_end: self.from,
-                is_read_on: false,
-                memory,
-            };
-            return if bucket.has_lost_objects() { Ok(Some(lost)) } else { Err(index.unlisted()) };
+            // The root does not list this offset. That is a loss only if an operator has accepted some.
+            let is_lost = bucket.has_lost_objects();
+            return if is_lost { Ok(Some(self.lost(bucket).await)) } else { Err(index.unlisted()) };
         };
 
         let mut wanted = vec![found.first()];
@@ -540,7 +560,7 @@ impl Load {
             let is_enough =
                 bytes + extent.bytes as usize > self.bytes || pack_count > LOAD_PACKS_MAX;
             let is_loaded = self.next_chunk.is_some_and(|start| extent.first >= start);
-            if is_enough || is_loaded || extent.first >= self.limit {
+            if is_enough || is_loaded || self.is_in_backup || extent.first >= self.limit {
                 break;
             }
             bytes += extent.bytes as usize;
@@ -570,7 +590,7 @@ impl Load {
         };
 
         let end = end.min(self.limit);
-        let mut aborted = self.aborted;
+        let mut aborted = self.aborted.clone();
         aborted.extend(
             found.page.aborted.iter().filter(|range| range.first < end && range.last >= self.from),
         );

@@ -59,11 +59,6 @@ impl Failures {
         self.unreadable
     }
 
-    /// True if no upload has been abandoned since the last success.
-    pub fn is_empty(&self) -> bool {
-        self.count == 0
-    }
-
     pub fn has_met_defect(&self) -> bool {
         self.has_met_defect
     }

@@ -5,27 +5,32 @@
 
 use std::sync::Arc;
 
+use corelog_base::io::bucket::BucketError;
 use corelog_base::io::memory::Piece;
 use corelog_base::io::random::Random;
 use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::Lsn;
 use corelog_remote_log::point::LanePoint;
-use corelog_remote_log::{Job, Permit, Upload};
+use corelog_remote_log::{Job, OffsetRanges, Permit, Upload};
 
 use super::failures::UploadFailure;
 use super::point::CutProgress;
 use super::repacks::Repacks;
 use super::schedule::{RENEWAL_MS, Schedule, Task};
-use super::{RootCheck, Stage, Term, Turn, Uploader, Written};
+use super::{Stage, Term, Turn, Uploader, Written};
 use crate::format::tier::{Backup, TierImage};
 use crate::read::Reads;
 use crate::step::{BucketAccess, Common, Io, LaneRead, Ticks};
-use crate::tier::repair;
-use crate::tier::scan::{Goal, Haste, Scan, ScanState, Uploaded};
+use crate::tier::scan::{Goal, Haste, PACKS_MAX, Scan, ScanState, Uploaded};
 use crate::tier::view::LogView;
+use crate::tier::{eviction, repair};
 
 /// If the lane has run out of space for aborted ranges, an upload is abandoned after this many ticks.
 const YIELD_TICKS: u64 = 10;
+/// Evictions are at least this fraction of the local retention apart, up to the housekeeping interval. Each one reads a
+/// root and a catalog, however few records are due.
+const EVICTIONS_PER_RETENTION: u64 = 100;
 
 /// Advances the uploader, and borrows the parts of the log that an upload may change. The handler appends nothing: the
 /// next tick puts the upload's result into a lane checkpoint.
@@ -85,7 +90,7 @@ impl UploadHandler<'_> {
                 }
                 Stage::Writing(mut job, turn) => match job.poll() {
                     None => Stage::Writing(job, turn),
-                    Some(Ok(written)) => self.on_written(io.now.monotonic, written),
+                    Some(Ok(written)) => self.on_written(io.now, &access, written),
                     Some(Err(error)) => self.fail(io.now.monotonic, UploadFailure::Bucket(error)),
                 },
                 Stage::Proposed(uploaded) => Stage::Proposed(uploaded),
@@ -161,11 +166,13 @@ impl UploadHandler<'_> {
             // The lane may already have reported that it is ready for a cut, but no cut may be taken during a repair.
             self.uploader.point.abandon();
         }
-        let excludes_cut = !matches!(task, Task::Cut | Task::Extend | Task::CheckRoot);
+        self.uploader.has_just_evicted = task == Task::Evict;
+        let excludes_cut =
+            !matches!(task, Task::Cut | Task::Extend | Task::Evict | Task::CheckRoot);
         let turn = Turn { _permit: permit, began_at: now.monotonic, excludes_cut };
 
         // The upload changes a copy of the tiering state, so there is nothing to undo after a failure.
-        let starts = self.uploader.point.log_starts(self.log.partitions);
+        let starts = self.uploader.point.restorable_starts(self.log.partitions);
         let mut image = image.clone();
         image.partitions.retain(|id, listed| !starts.is_dead(*id, listed.end));
         image.holes.retain(|(id, _), next| !starts.is_dead(*id, *next));
@@ -189,6 +196,12 @@ impl UploadHandler<'_> {
             }
             Task::ContinueRenewal => (Goal::Renew, image.uploaded_end),
             Task::Repair => return self.begin_repair(access, generation, upload, image, turn),
+            Task::Evict => {
+                let due = eviction::due(self.common, self.log, &image, access, now.wall).collect();
+                let bytes_max = (PACKS_MAX * access.pack_bytes) as u64;
+                let job = read_back(upload, image, generation, due, bytes_max);
+                return Stage::Writing(Job::new(job), turn);
+            }
             Task::CheckRoot => {
                 let check = async move {
                     upload.load_root(image.root, generation).await.map(|_| Written::default())
@@ -255,7 +268,7 @@ impl UploadHandler<'_> {
             Ok(ScanState::Running) => Stage::Scanning(scan, turn),
             Ok(ScanState::Complete) => {
                 self.uploader.point.on_scanned(self.log.segments);
-                let starts = self.uploader.point.log_starts(self.log.partitions);
+                let starts = self.uploader.point.restorable_starts(self.log.partitions);
                 let lane = self.common.config.lane;
                 let rest = scan.finish(lane, generation, self.log, access, starts, io.now.wall);
                 Stage::writing(rest, turn)
@@ -297,21 +310,42 @@ impl UploadHandler<'_> {
         Stage::Proposed(Uploaded { image, point: None })
     }
 
-    fn on_written(&mut self, now: Monotonic, written: Written) -> Stage {
-        if std::mem::replace(&mut self.uploader.root_check, RootCheck::Passed(now))
-            == RootCheck::Wanted
-        {
-            self.ticks.tick_before(now);
-        }
+    fn on_written(&mut self, now: Now, access: &BucketAccess, written: Written) -> Stage {
         if let Some(round) = written.repaired {
-            self.uploader.repaired = Some((round, now));
+            self.uploader.repaired = Some((round, now.monotonic));
             self.uploader.failures.on_repaired();
         }
         self.uploader.failures.on_success(self.common.config.lane);
         if let Some(repacked) = &written.repacked {
             self.uploader.repacks.on_done(repacked);
         }
+        if let Some(verified) = written.verified {
+            return self.propose_eviction(now, access, verified);
+        }
+
+        self.common.counters.uploads += u64::from(written.uploaded.is_some());
         written.uploaded.map_or(Stage::Idle, Stage::Proposed)
+    }
+
+    fn propose_eviction(
+        &mut self,
+        now: Now,
+        access: &BucketAccess,
+        verified: OffsetRanges,
+    ) -> Stage {
+        // Damage may have been found elsewhere in the bucket during the read-back.
+        let Some(mut image) = self.log.image().filter(|_| access.may_evict).cloned() else {
+            return Stage::Idle;
+        };
+        eviction::evict(self.log, &mut image, access, verified);
+
+        // One read-back has a bounded size, so continue at once if it has left a backlog.
+        if eviction::due(self.common, self.log, &image, access, now.wall).next().is_none() {
+            let pause =
+                Nanos::from_millis(access.local_age_ms.min(RENEWAL_MS) / EVICTIONS_PER_RETENTION);
+            self.uploader.evict_at = now.monotonic + pause.min(access.housekeeping_every);
+        }
+        Stage::Proposed(Uploaded { image: Arc::new(image), point: None })
     }
 
     fn await_commit(&mut self, now: Monotonic, lsn: Lsn, point: Option<LanePoint>) -> Stage {
@@ -387,4 +421,21 @@ impl UploadHandler<'_> {
         self.advance(io);
         self.uploader.point.progress()
     }
+}
+
+/// The bucket's part of an eviction: verifies the claim, the root, and up to about `bytes_max` of the due records.
+async fn read_back(
+    upload: Upload,
+    image: TierImage,
+    generation: u64,
+    due: OffsetRanges,
+    bytes_max: u64,
+) -> Result<Written, BucketError> {
+    let root = upload.load_root(image.root, generation).await?;
+    let verified = if is_planted(Bug::EvictsUnverified) {
+        due
+    } else {
+        upload.read_back(&root, due, bytes_max).await?
+    };
+    Ok(Written { verified: Some(verified), ..Written::default() })
 }

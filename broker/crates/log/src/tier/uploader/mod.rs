@@ -23,7 +23,7 @@ use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::{Epoch, LaneId, Lsn};
 use corelog_remote_log::cut::{Alarm, RootReport};
 use corelog_remote_log::point::LanePoint;
-use corelog_remote_log::{Job, Permit, Repacked};
+use corelog_remote_log::{Job, OffsetRanges, Permit, Repacked};
 use failures::Failures;
 pub use failures::UploadFailure;
 pub use handler::UploadHandler;
@@ -32,13 +32,10 @@ use point::RestorePoint;
 use repacks::Repacks;
 
 use super::scan::{Scan, Uploaded};
+use super::trims::Trims;
 use super::view::LogView;
 use crate::format::tier::TierImage;
 use crate::step::{BucketAccess, Common, ReadId};
-
-/// After the root was read or written successfully, records may be evicted for this many ticks before the root must be
-/// checked again.
-const ROOT_TRUST_TICKS: u64 = 3;
 
 #[derive(Debug, Default)]
 pub struct Uploader {
@@ -52,19 +49,13 @@ pub struct Uploader {
     point: RestorePoint,
     repacks: Repacks,
     failures: Failures,
-    root_check: RootCheck,
+    /// Earliest time of the next eviction, unless disk space is low.
+    evict_at: Monotonic,
+    /// Whether the last task was an eviction. Evictions take turns with the other tasks, so that neither can starve.
+    has_just_evicted: bool,
+    trims: Trims,
     /// The last repair round that this leader has completed, and when it ended.
     repaired: Option<(u64, Monotonic)>,
-}
-
-/// The state of the leader's root check. An object store may lose its newest objects, so before the leader evicts
-/// records, it verifies that its root still exists.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum RootCheck {
-    #[default]
-    None,
-    Wanted,
-    Passed(Monotonic),
 }
 
 /// The permission to upload: this replica is the leader in `epoch`, and its cluster has claimed the bucket in
@@ -83,7 +74,7 @@ enum Stage {
     Queued(Job<Permit>),
     /// The upload is reading the log, and storing its batches as packs.
     Scanning(Box<Scan>, Turn),
-    /// The upload is storing the catalogs and the root.
+    /// The upload is storing the catalogs and the root, or doing other work that needs only the bucket.
     Writing(Job<Result<Written, BucketError>>, Turn),
     /// The upload is waiting for the next lane checkpoint.
     Proposed(Uploaded),
@@ -111,6 +102,8 @@ struct Written {
     repacked: Option<Repacked>,
     /// The repair round, if the task was a repair.
     repaired: Option<u64>,
+    /// The offsets that were read back intact, if the task was an eviction.
+    verified: Option<OffsetRanges>,
 }
 
 impl Stage {
@@ -148,6 +141,14 @@ impl Uploader {
         &mut self.point
     }
 
+    pub fn trims(&self) -> &Trims {
+        &self.trims
+    }
+
+    pub fn trims_mut(&mut self) -> &mut Trims {
+        &mut self.trims
+    }
+
     /// The tiering state that is waiting for the next lane checkpoint.
     pub fn proposed(&self) -> Option<&Arc<TierImage>> {
         if let Stage::Proposed(uploaded) = &self.stage { Some(&uploaded.image) } else { None }
@@ -155,28 +156,6 @@ impl Uploader {
 
     pub fn failure(&self) -> Option<&UploadFailure> {
         self.failures.last()
-    }
-
-    /// Whether the root is trusted enough to evict records from the disks.
-    pub fn trusts_root(&self, common: &Common, log: LogView<'_>, now: Monotonic) -> bool {
-        let trust = common.config.ticks(ROOT_TRUST_TICKS);
-        let is_checked = matches!(self.root_check, RootCheck::Passed(at) if now <= at + trust);
-        // If disk space is low and uploads are failing, as in a bucket outage, evict without waiting for the root check
-        // (I29). This exception does not apply if an object in the bucket was found missing or damaged.
-        let cannot_wait = self.failure().is_some() && log.is_disk_low(common);
-        // After an object is found missing or damaged, eviction stops until an upload succeeds. If the same object is
-        // found defective twice, an alarm is raised, and eviction stays stopped until a repair has rebuilt the root.
-        // The alarm is ignored unless all brokers support repairs (`may_repair`).
-        let may_repair = common.config.bucket.as_ref().is_some_and(|access| access.may_repair);
-        let awaits_repair = may_repair && self.failures.alarm().is_some();
-        (is_checked || cannot_wait) && !awaits_repair && !self.failures.has_met_defect()
-    }
-
-    pub fn ask_for_root_check(&mut self, now: Monotonic) {
-        self.root_check = RootCheck::Wanted;
-        if self.failures.is_empty() {
-            self.look_at = now;
-        }
     }
 
     /// Whether the controller has requested a repair that still has to run. A repair runs before other uploads, and
@@ -230,17 +209,17 @@ impl Uploader {
         }
     }
 
-    /// Whether the next lane checkpoint should be written ahead of schedule, because a restore point or a nearly full
-    /// disk is waiting for it.
+    /// Whether the next lane checkpoint should be written ahead of schedule, because a restore point, an eviction or a
+    /// nearly full disk is waiting for it.
     pub fn is_root_urgent(&self, common: &Common, log: LogView<'_>) -> bool {
-        self.proposed().is_some() && (self.point.is_begun() || log.is_disk_low(common))
+        self.proposed().is_some()
+            && (self.point.is_begun() || self.has_just_evicted || log.is_disk_low(common))
     }
 
     /// Called when the leader has appended a lane checkpoint, which includes the proposed tiering state if there is
     /// one.
-    pub fn on_root_appended(&mut self, common: &mut Common, lsn: Lsn) {
+    pub fn on_root_appended(&mut self, lsn: Lsn) {
         if let Stage::Proposed(uploaded) = &self.stage {
-            common.counters.uploads += 1;
             self.stage = Stage::Committing(lsn, uploaded.point);
         }
     }

@@ -13,6 +13,7 @@ use corelog_remote_log::LogStarts;
 use corelog_remote_log::point::LanePoint;
 
 use crate::format::checkpoint::CheckpointImage;
+use crate::format::tier::RestorableStarts;
 use crate::state::partitions::Partitions;
 use crate::state::producers::Producers;
 use crate::state::tail::Tail;
@@ -30,6 +31,8 @@ pub enum CutProgress {
 #[derive(Debug, Default)]
 pub struct RestorePoint {
     step: Step,
+    /// The last attempt whose cut this leader has uploaded, and the log start offsets at that cut.
+    last_stored: Option<(u64, RestorableStarts)>,
 }
 
 #[derive(Debug, Default)]
@@ -48,12 +51,15 @@ enum Step {
 
 #[derive(Debug)]
 struct Cut {
+    attempt: u64,
     end: Lsn,
     /// The nonces of the segments that were not fully uploaded when the cut was taken. The cleaner must not rewrite
     /// these segments until the upload has read them. Otherwise the cleaner could remove records that were live at the
     /// cut, for example because they were superseded or expired afterwards.
     segments: Vec<u64>,
-    log_starts: LogStarts,
+    restorable_starts: LogStarts,
+    /// These become the restorable starts once the restore point is stored.
+    log_starts: RestorableStarts,
 }
 
 impl RestorePoint {
@@ -74,6 +80,7 @@ impl RestorePoint {
     /// Takes the cut at the end of the log. Returns false if the restore point is abandoned.
     pub fn take_cut(
         &mut self,
+        attempt: u64,
         tail: &Tail,
         segments: &Segments,
         partitions: &Partitions,
@@ -89,9 +96,14 @@ impl RestorePoint {
             segments.sealed_with_entries().filter(|sealed| sealed.end_lsn > image.uploaded_end);
         let active = segments.active().map(|active| active.nonce);
         let cut = Cut {
+            attempt,
             end: tail.next_lsn,
             segments: sealed.map(|sealed| sealed.nonce).chain(active).collect(),
-            log_starts: self.log_starts(partitions),
+            restorable_starts: self.restorable_starts(partitions),
+            log_starts: partitions
+                .existing()
+                .map(|partition| (partition.id, partition.log_start))
+                .collect(),
         };
         self.step = Step::Taken(cut, Box::new(tail.checkpoint_image(partitions, producers)));
         true
@@ -114,15 +126,24 @@ impl RestorePoint {
         self.cut().is_some()
     }
 
-    /// The log start offsets below which an upload skips records. While a cut is pending, these are the offsets at the
+    /// The offsets below which an upload skips records. While a cut is pending, these are the offsets at the
     /// time of the cut, because a record that has expired since then still belongs to the restore point.
-    pub fn log_starts(&self, partitions: &Partitions) -> LogStarts {
+    pub fn restorable_starts(&self, partitions: &Partitions) -> LogStarts {
         if let Some(cut) = self.cut() {
-            return cut.log_starts.clone();
+            return cut.restorable_starts.clone();
         }
         LogStarts(
-            partitions.existing().map(|partition| (partition.id, partition.log_start)).collect(),
+            partitions
+                .existing()
+                .map(|partition| (partition.id, partition.restorable_start()))
+                .collect(),
         )
+    }
+
+    /// The log start offsets at the cut of this attempt, if that is the last cut that this leader has uploaded.
+    pub fn log_starts_of(&self, attempt: Option<u64>) -> Option<&RestorableStarts> {
+        let (stored, starts) = self.last_stored.as_ref()?;
+        (attempt == Some(*stored)).then_some(starts)
     }
 
     /// Allows the cut to be uploaded. Returns whether a cut was waiting for that permission.
@@ -172,7 +193,8 @@ impl RestorePoint {
     pub fn on_upload_committed(&mut self, point: LanePoint) {
         // The restore point may have been abandoned, and a new one begun, while this upload was running. In that case
         // the result belongs to the old cut and is ignored.
-        if matches!(self.step, Step::Storing(_)) {
+        if let Step::Storing(cut) = &mut self.step {
+            self.last_stored = Some((cut.attempt, std::mem::take(&mut cut.log_starts)));
             self.step = Step::Stored(point);
         }
     }

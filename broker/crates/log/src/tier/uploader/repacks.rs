@@ -121,6 +121,6 @@ impl Repack {
             publish(&mut upload, &mut image, &root).await?;
             uploaded = Some(Uploaded { image: Arc::new(image), point: None });
         }
-        Ok(Written { uploaded, repacked: Some(repacked), repaired: None })
+        Ok(Written { uploaded, repacked: Some(repacked), ..Written::default() })
     }
 }

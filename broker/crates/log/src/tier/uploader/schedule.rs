@@ -4,10 +4,11 @@
 //! | --- | --- |
 //! | cut | when the controller has released it |
 //! | repair | when the controller has requested it |
+//! | evict | when records are due to leave the disks; it takes turns with the tasks below |
 //! | extend | when a few packs' worth of entries have accumulated, or disk space is low |
 //! | renew the backup | when half of it is dead, daily, and after an erasure, a new claim, or a policy change to `delete` |
 //! | repack the remote log | periodically, and for an erasure |
-//! | check the root | when records are waiting to be evicted |
+//! | check the root | after an object was found missing or damaged |
 //!
 //! The backup holds the compacted partitions, and its dead records are dropped by a renewal, which uploads the backup
 //! from the disk again. The remote log holds the other partitions, and its dead records are dropped by a repack within
@@ -18,11 +19,12 @@
 use corelog_base::io::time::Now;
 use corelog_protocol::ids::Lsn;
 
-use super::{RootCheck, Uploader};
+use super::Uploader;
 use crate::clean::erase::ErasureState;
 use crate::clean::space::live_bytes;
 use crate::format::tier::{Backup, Renewal, TierImage};
 use crate::step::{BucketAccess, Common, Tiering};
+use crate::tier::eviction;
 use crate::tier::view::{LogView, due_bytes};
 
 /// A backup that has changed is renewed after this many ms, so that removed values do not stay in the bucket forever.
@@ -38,6 +40,8 @@ pub enum Task {
     ContinueRenewal,
     Repack,
     Repair,
+    /// Reads records back from the bucket, and then advances the local starts past them.
+    Evict,
     /// Only reads the root.
     CheckRoot,
 }
@@ -56,7 +60,7 @@ pub struct Schedule<'a> {
 impl Schedule<'_> {
     pub fn due_task(&self) -> Option<Task> {
         let config = &self.common.config;
-        let Uploader { point, repacks, .. } = self.uploader;
+        let point = &self.uploader.point;
 
         // Wait until the latest lane checkpoint is committed, because it may name an unconfirmed root from the previous
         // leader. `cleanable_end` is 0 until that commit. However, `cleanable_end` also stays 0 if the checkpoint is
@@ -75,11 +79,31 @@ impl Schedule<'_> {
             return Some(Task::Repair);
         }
 
+        let eviction = || self.is_eviction_due().then_some(Task::Evict);
+        if self.uploader.has_just_evicted {
+            self.due_upload().or_else(eviction)
+        } else {
+            eviction().or_else(|| self.due_upload())
+        }
+    }
+
+    fn is_eviction_due(&self) -> bool {
+        let Self { uploader, common, log, image, access, now, .. } = *self;
+        // The read-back would only fail at the same object again.
+        let awaits_repair = access.may_repair && uploader.failures.alarm().is_some();
+        access.may_evict
+            && !awaits_repair
+            && (now.monotonic >= uploader.evict_at || log.is_disk_low(common))
+            && eviction::due(common, log, image, access, now.wall).next().is_some()
+    }
+
+    fn due_upload(&self) -> Option<Task> {
+        let config = &self.common.config;
+        let Uploader { point, repacks, .. } = self.uploader;
+
         // After finding a missing or damaged object, check again immediately. The controller is alerted only once the
         // same defect has been seen twice.
-        let is_in_doubt = self.uploader.root_check == RootCheck::Wanted
-            || self.uploader.failures.has_met_defect();
-        let check = is_in_doubt.then_some(Task::CheckRoot);
+        let check = self.uploader.failures.has_met_defect().then_some(Task::CheckRoot);
         let erasure = self.log.pending_erasure(self.common);
         if self.is_extension_due(erasure) {
             return Some(Task::Extend);
@@ -155,7 +179,7 @@ impl Schedule<'_> {
         let mut live = 0;
         for partition in partitions.existing() {
             let listed = self.image.partition(partition.id);
-            let is_in_backup = listed.end > listed.remote_log_end.max(partition.log_start);
+            let is_in_backup = listed.end > listed.remote_log_end.max(partition.restorable_start());
             if !is_in_backup {
                 continue;
             }

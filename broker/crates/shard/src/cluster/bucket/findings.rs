@@ -122,7 +122,7 @@ fn describe_objects(report: &Report) -> String {
 /// A description of each lost range, with its length.
 fn lost_ranges(state: &State, report: &Report) -> impl Iterator<Item = (String, u64)> {
     report.offsets.iter().filter_map(|(partition, offsets)| {
-        let topic = state.topic_of(partition)?;
+        let topic = state.stored_topic_of(partition)?;
         let number = topic.index_of(partition)?;
         let last = offsets.end.0 - 1;
         let text = format!(

@@ -7,6 +7,8 @@
 //! The lower path is a repair round, for a bucket with known defects. The defects are recorded in the metadata before
 //! any lane starts its repair, so nothing is evicted or deleted until the new restore point has passed an inspection.
 //!
+//! Each ordinary inspection also scrubs a share of the remote log, in proportion to the time since the previous one.
+//!
 //! A verification reads all objects, which takes days in a large bucket. So a verification runs alongside the ordinary
 //! inspections, and only reports suspect objects to them. Once the verification has ended, the next inspection records
 //! it as complete.
@@ -21,7 +23,7 @@ use corelog_controller::bucket::{
 use corelog_protocol::backoff::Backoff;
 use corelog_remote_log::Job;
 use corelog_remote_log::cut::{Alarm, CutAddress, RootReport};
-use corelog_remote_log::inspection::{Controls, Inspection, Report};
+use corelog_remote_log::inspection::{Controls, Inspection, Report, Scrub};
 use corelog_remote_log::point::PointId;
 
 use super::findings::{Findings, needing_repair};
@@ -33,6 +35,10 @@ use super::{Proposal, Run};
 /// Number of inspections per restore point retention period. Inspections delete the unused objects, so an unused object
 /// may outlive the retention period by an eighth of that period.
 const INSPECTIONS_PER_RETENTION: u64 = 8;
+/// Maximum time in ms between inspections, unless restore points are even further apart.
+const INTERVAL_MS_MAX: u64 = 6 * 3_600_000;
+/// After a long pause, one inspection scrubs no more than this many ms' share of the remote log.
+const SCRUB_MS_MAX: u64 = 25 * 3_600_000;
 /// Maximum time in ms until a damaged bucket is inspected again, since an operator may have put the objects back.
 const DAMAGED_INTERVAL_MS_MAX: u64 = 15 * 60_000;
 /// If a lane has no leader, an inspection waits this long and then proceeds without that lane's current root.
@@ -53,6 +59,10 @@ pub(super) struct Inspections {
     /// The repair round that the stage belongs to, or 0 for none.
     round: u64,
     next_round: Retry,
+    /// The time up to which this leader has scrubbed.
+    scrubbed_until: Option<Wall>,
+    /// The state of an inspection that has failed. The next one resumes its scrub.
+    interrupted: Option<Rc<Controls>>,
 }
 
 #[derive(Debug, Default)]
@@ -248,6 +258,7 @@ impl Inspections {
                 Some(match job.poll()? {
                     Ok(report) => self.on_ended(run, report, verified_at),
                     Err(error) => {
+                        self.interrupted = Some(Rc::clone(controls));
                         on_failed(&mut self.retry, run.now(), &error, points);
                         Stage::Waiting
                     }
@@ -294,8 +305,30 @@ impl Inspections {
         }
     }
 
-    fn begin_inspection(&self, run: &Run<'_, '_>, since: Monotonic) -> Stage {
-        let controls = Rc::<Controls>::default();
+    /// Returns the state for the next inspection, with its share of the scrub.
+    fn next_controls(&mut self, run: &Run<'_, '_>) -> Rc<Controls> {
+        // A repair round must not wait for the scrub.
+        let interrupted = self.interrupted.take();
+        if self.round != 0 {
+            return Rc::default();
+        }
+
+        interrupted.unwrap_or_else(|| {
+            let end = run.cx.now.wall;
+            let start = self.scrubbed_until.replace(end).unwrap_or(run.record.inspections.ended_at);
+            let duration_ms = end.0.abs_diff(start.0).min(SCRUB_MS_MAX);
+            let controls = Rc::<Controls>::default();
+            controls.scrub.set(Scrub {
+                period_ms: run.cx.config.bucket.scrub_interval_ms,
+                end,
+                duration_ms,
+            });
+            controls
+        })
+    }
+
+    fn begin_inspection(&mut self, run: &Run<'_, '_>, since: Monotonic) -> Stage {
+        let controls = self.next_controls(run);
         match &run.record.inspections.condition {
             BucketCondition::Damaged { objects, .. } => {
                 controls.suspects.borrow_mut().extend(objects)
@@ -433,8 +466,9 @@ fn is_damaged(record: &BucketRecord) -> bool {
 fn is_due(run: &Run<'_, '_>) -> bool {
     let record = run.record;
     let settings = &record.settings;
-    let interval_ms =
-        (settings.points_kept_ms / INSPECTIONS_PER_RETENTION).max(settings.point_interval_ms);
+    let interval_ms = (settings.points_kept_ms / INSPECTIONS_PER_RETENTION)
+        .min(INTERVAL_MS_MAX)
+        .max(settings.point_interval_ms);
     let interval_ms = match record.inspections.condition {
         BucketCondition::Unchecked => 0,
         // This condition was recorded before the cluster was upgraded to support repairs, so inspect again immediately.

@@ -37,11 +37,15 @@ use crate::Cx;
 
 /// If a change has not appeared in the record after this time, it is proposed again.
 const REPROPOSE: Nanos = Nanos::from_secs(1);
+/// Pause between attempts to attach the bucket that the settings name.
+const ATTACH_PAUSE: Nanos = Nanos::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(crate) struct Keeper {
     probe: OwnProbe,
     duty: Duty,
+    /// Earliest time of the next attempt to attach the bucket that the settings name.
+    attach_at: Monotonic,
 }
 
 #[derive(Debug, Default)]
@@ -103,6 +107,13 @@ impl Controller {
         let is_leading = self.is_leading() && !self.has_failed() && !is_stopping;
         let state = self.metadata.state();
 
+        if is_leading && cx.now.monotonic >= self.keeper.attach_at && awaits_own_bucket(cx, state) {
+            self.keeper.attach_at = cx.now.monotonic + ATTACH_PAUSE;
+            let settings = state.bucket().map(|record| record.settings).unwrap_or_default();
+            let url = cx.config.bucket.url.as_str().into();
+            let change = BucketChange::Attach { url, settings, takes_over: false };
+            requests.commands.push(Command::Bucket { change });
+        }
         if let Some(record) = state.bucket() {
             self.keeper.run(&mut Run { cx, state, record, requests: &mut requests }, is_leading);
         }
@@ -205,6 +216,18 @@ impl Proposal {
             run.propose(self.change.clone());
         }
     }
+}
+
+/// Whether the settings name a bucket, and the cluster has never had one. A failed attempt is repeated, unless an
+/// operator has detached the bucket since.
+pub(crate) fn awaits_own_bucket(cx: &Cx<'_>, state: &State) -> bool {
+    let has_failed = |record: &BucketRecord| {
+        record.generation == 0 && !record.is_in_use() && !record.is_detached()
+    };
+    !cx.config.bucket.url.is_empty()
+        && cx.is_view_caught_up()
+        && !state.lanes().is_empty()
+        && state.bucket().is_none_or(has_failed)
 }
 
 /// Truncates a text to the length that the record allows.

@@ -225,14 +225,16 @@ impl FetchHandler<'_> {
 
         for visited_count in 0.. {
             let job = self.fetches.jobs.get(id)?;
-            let Some(&wanted) = job.fetch.partitions.get(job.found.len()) else { break };
+            let Some(mut wanted) = job.fetch.partitions.get(job.found.len()).copied() else {
+                break;
+            };
             if visited_count >= slices::SLICE_PARTITIONS {
                 self.yield_pass(cx, id);
                 return None;
             }
 
             cx.work.add(cost::PARTITION);
-            match self.plan_read(cx, id, wanted)? {
+            match self.plan_read(cx, id, &mut wanted)? {
                 ReadPlan::Skip(bounds) => self.add_result(id, wanted.partition, bounds, 0, None),
                 ReadPlan::Redirect(bounds) => {
                     self.add_error(id, wanted.partition, ErrorCode::Moved, bounds, None)
@@ -249,7 +251,12 @@ impl FetchHandler<'_> {
     }
 
     /// Decides whether and how much to read of the current partition. Returns `None` if the fetch has finished.
-    fn plan_read(&mut self, cx: &Cx<'_>, id: JobId, wanted: FetchPartition) -> Option<ReadPlan> {
+    fn plan_read(
+        &mut self,
+        cx: &Cx<'_>,
+        id: JobId,
+        wanted: &mut FetchPartition,
+    ) -> Option<ReadPlan> {
         let job = self.fetches.jobs.get_mut(id)?;
         let Some(local) = self.partitions.get_mut(wanted.partition) else {
             return Some(ReadPlan::Skip(Err(unknown_partition(cx, wanted.partition).code)));
@@ -265,6 +272,13 @@ impl FetchHandler<'_> {
             return Some(ReadPlan::Skip(Err(code_for(job.read_role, ErrorCode::UnknownPartition))));
         };
         local.set_log_index(log_index);
+
+        // A consumer that has waited inside an offset jump has missed no record when that jump expires.
+        if wanted.offset < bounds.log_start {
+            let jumps = self.lanes[lane].log().jumps(wanted.partition);
+            wanted.offset = jumps.resume_at(wanted.offset, bounds.log_start);
+            job.fetch.partitions[job.found.len()] = *wanted;
+        }
 
         if job.has_closer_follower(cx, &self.lanes[lane], wanted.partition)
             && (bounds.log_start..=bounds.high_watermark).contains(&wanted.offset)
@@ -361,22 +375,19 @@ impl FetchHandler<'_> {
         bounds: PartitionBounds,
     ) -> Option<DamagedRead> {
         let job = self.fetches.jobs.get_mut(id)?;
-        let partition = job.fetch.partitions[job.found.len()].partition;
+        let FetchPartition { partition, offset, .. } = job.fetch.partitions[job.found.len()];
         let role = job.read_role;
 
-        let read = match read {
-            Read::Corrupt { .. } | Read::MarkedLost { .. }
-                if let Some(local) = self.partitions.get(partition) =>
-            {
+        let read = match (&read, self.partitions.get(partition)) {
+            (Read::Corrupt { .. } | Read::MarkedLost { .. }, Some(local)) => {
                 self.lanes[local.lane()].fall_back_to_bucket(partition, read)
             }
             _ => read,
         };
         match read {
             Read::Ready { bytes } => {
-                let listed: usize =
-                    job.pieces[before..].iter().map(|piece| piece.len as usize).sum();
-                assert!(listed == bytes as usize, "pieces hold what was announced");
+                let listed: u32 = job.pieces[before..].iter().map(|piece| piece.len).sum();
+                assert!(listed == bytes, "pieces hold what was announced");
                 let log =
                     self.partitions.get(partition).map(|local| self.lanes[local.lane()].log());
                 let (bytes, aborted) = match log.filter(|_| job.fetch.read_committed) {
@@ -423,7 +434,8 @@ impl FetchHandler<'_> {
             Read::AtEnd => self.add_result(id, partition, Ok(bounds), 0, None),
             Read::OutOfRange { .. } => {
                 let code = code_for(role, ErrorCode::OffsetOutOfRange);
-                self.add_error(id, partition, code, bounds, None);
+                let missed_jump = self.last_jump_within(partition, offset..bounds.log_start);
+                self.add_error(id, partition, code, bounds, missed_jump);
             }
             Read::Corrupt { from, to } => {
                 let lane = self.partitions.get(partition)?.lane();
@@ -470,6 +482,11 @@ impl FetchHandler<'_> {
             job.has_error = true;
             job.found.last_mut().expect("just added").error = Some(code);
         }
+    }
+
+    fn last_jump_within(&self, id: PartitionId, offsets: Range<Offset>) -> Option<Range<Offset>> {
+        let lane = self.partitions.get(id)?.lane();
+        self.lanes[lane].log().jumps(id).last_within(offsets)
     }
 
     /// Adds the result of the current partition and advances the pass.

@@ -212,7 +212,7 @@ impl ParticipantHandler<'_> {
             let result = append_for_transaction(lane, |log| {
                 log.append_marker(&mut cx.io(), partition, transaction.producer, outcome)
             });
-            // A deleted partition needs no marker.
+            // A purged partition needs no marker. A deleted one gets it, because it may be undeleted.
             if !matches!(result, Err(AppendError::UnknownPartition)) {
                 // The marker makes the whole transaction readable, so every long poll completes.
                 lane.push_own_batch(
@@ -228,7 +228,7 @@ impl ParticipantHandler<'_> {
         // This function is called again after each halt. `journals` lists the journals that already have the outcome.
         for &state in &transaction.states {
             if !journals.0.contains_key(&state)
-                && !cx.view.state().is_deleted(state.without_queue_state())
+                && !cx.view.state().is_purged(state.without_queue_state())
             {
                 journals.0.insert(
                     state,

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::data::produce::batch_refusal;
 use crate::lanes::batch::{CheckedBatch, NewBatch};
-use crate::lanes::inspection::Inspected;
+use crate::lanes::inspection::{Inspected, RENAMED};
 use crate::route::unknown_partition;
 use crate::wire::loans;
 use crate::{Cx, LaneIndex};
@@ -170,6 +170,10 @@ impl ParticipantHandler<'_> {
         }
 
         for batch in &write.batches {
+            let found = self.partitions.get(batch.partition);
+            if found.is_some_and(|found| !found.rules().accepts(batch.name_tag)) {
+                return Err(RENAMED);
+            }
             let bytes = batch.bytes.as_deref().unwrap_or_default();
             let checked = CheckedBatch::of_request(Dialect::Native, false, batch.partition, bytes);
             let CheckedBatch { producer, is_transactional, .. } =

@@ -225,7 +225,11 @@ impl WatchHandler<'_> {
         let mut changes = Vec::new();
         for &WatchedPartition { partition, offset } in &watch.partitions {
             let state = self.read_state(cx, partition);
-            let Some(state) = state.filter(|state| state.is_at_end(watch, offset)) else {
+            let is_at_end = |state: &ReadState| {
+                let jumps = self.lanes[state.lane].log().jumps(partition);
+                state.is_at_end(watch, jumps.resume_at(offset, state.log_start))
+            };
+            let Some(state) = state.filter(is_at_end) else {
                 changes.push((watcher.conn, partition));
                 continue;
             };

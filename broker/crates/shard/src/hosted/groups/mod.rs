@@ -436,9 +436,9 @@ impl GroupsHandler<'_> {
         if is_tick {
             self.groups.paused.0 += cx.now.monotonic.since(self.groups.tick_at);
             self.groups.tick_at = cx.now.monotonic + TICK;
-            self.groups.wall.observe(cx.now, &cx.config.groups);
+            self.groups.wall.observe(cx.now, cx.config.groups.offsets_retention_ms);
             if cx.fitness.is_peer_far_behind {
-                self.groups.wall.on_peer_behind(cx.now, &cx.config.groups);
+                self.groups.wall.on_peer_behind(cx.now, cx.config.groups.offsets_retention_ms);
             }
         }
 

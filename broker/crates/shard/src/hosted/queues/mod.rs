@@ -1,7 +1,8 @@
 //! Runs the work queues of the partitions that this shard leads. The queue logic is in `corelog_coordinator::queue`.
 //!
 //! The first request for a partition creates a host, and the host replays the state partition. The host is dropped when
-//! the leadership ends, or after a period without use.
+//! the leadership ends, or after a period without use. The queues of a deleted topic take no requests, but are still
+//! loaded to record the outcome of a transaction, because the topic may be undeleted.
 //!
 //! A partition's queues do their work in runs. A run is triggered by a request, a commit, a read or a deadline, and
 //! serves all requests since the previous run with one journal batch. Fetches and describe requests wait for the next
@@ -46,7 +47,7 @@ use super::groups::Groups;
 use super::host::{Host, Leadership, Serving};
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
-use crate::lanes::partitions::Partitions;
+use crate::lanes::partitions::{Partition, Partitions};
 use crate::step::turns::{Demand, Turns};
 use crate::step::work::cost;
 use crate::wire::Connections;
@@ -65,6 +66,8 @@ const UNUSED_WITH_INDEX: Nanos = Nanos::from_secs(25 * 3_600);
 const LARGE_INDEX_BYTES: usize = 16 << 10;
 /// Replaces `UNUSED` for queues that exceed their account's share. Another account's tool may have loaded these queues.
 const UNUSED_BEYOND_SHARE: Nanos = Nanos::from_secs(2);
+/// Replaces `UNUSED` for the queues of a deleted topic, which should not take up their accounts' memory.
+const UNUSED_DELETED: Nanos = Nanos::from_secs(2);
 /// Maximum number of partitions that one turn takes from the schedule. Thousands of ticks can be due at the same time.
 const DUE_PER_TURN: usize = 1_024;
 
@@ -229,6 +232,7 @@ impl HostedPartition {
                     bounds.log_start..lane.log().stable_end(partition, bounds.high_watermark)
                 })
                 .unwrap_or_default(),
+            jumps: lane.log().jumps(partition),
             budget: usage::budget(cx.config.memory_bytes),
             journal,
             high_watermark,
@@ -339,6 +343,7 @@ impl QueuesHandler<'_> {
         if self.groups.is_coordinator_partition(partition) {
             return Err(INTERNAL_TOPIC);
         }
+        self.partitions.get(partition).ok_or(NOT_LEADER)?;
         let leadership = self.follow_leadership(cx, partition).ok_or(NOT_LEADER)?;
 
         let Queues { hosted, schedule, worker_connections, usage, .. } = &mut *self.queues;
@@ -392,6 +397,9 @@ impl QueuesHandler<'_> {
         is_required: bool,
         mut change: impl FnMut(&mut Queue, &mut Context<'_>),
     ) -> Result<Offset, Refusal> {
+        if !is_required {
+            self.partitions.get(partition).ok_or(NOT_LEADER)?;
+        }
         let leadership = self.follow_leadership(cx, partition).ok_or(NOT_LEADER)?;
         let Queues { hosted, schedule, usage, .. } = &mut *self.queues;
         let lane = &mut self.lanes[leadership.lane];
@@ -488,9 +496,21 @@ impl QueuesHandler<'_> {
 
     /// Drops a host that is unused, or whose leadership has ended. Returns the current leadership.
     fn follow_leadership(&mut self, cx: &mut Cx<'_>, partition: PartitionId) -> Option<Leadership> {
-        let leadership = Leadership::of(partition, self.partitions, self.lanes);
+        let served_lane = self.partitions.get(partition).map(Partition::lane);
+        let lane = served_lane.or_else(|| {
+            let topic = cx.view.state().stored_topic_of(partition)?;
+            self.lanes.index_of(topic.assignment(partition)?.lane)
+        });
+        let leadership = lane.and_then(|lane| Leadership::of_lane(lane, self.lanes));
+
         let has_ended = self.queues.hosted.get(&partition).is_some_and(|hosted| {
-            Some(hosted.host.leadership()) != leadership || hosted.is_unused(cx.now.monotonic)
+            let is_unused = match served_lane {
+                Some(_) => hosted.is_unused(cx.now.monotonic),
+                None => {
+                    hosted.used_at + UNUSED_DELETED <= cx.now.monotonic && !hosted.host.is_busy()
+                }
+            };
+            Some(hosted.host.leadership()) != leadership || is_unused
         });
         if has_ended && let Some(ended) = self.queues.hosted.remove(&partition) {
             self.close(cx, ended);

@@ -108,7 +108,7 @@ impl ActiveQueue {
     /// Applies the configs of the share group that has the same name as the queue, if those configs may have changed.
     pub fn follow_group_configs(&mut self, metadata: &State, partition: PartitionId) {
         if self.configs_version.replace(metadata.version()) != Some(metadata.version()) {
-            let topic = metadata.topic_of(partition).map_or("", |topic| &topic.name);
+            let topic = metadata.stored_topic_of(partition).map_or("", |topic| &topic.name);
             self.queue.override_settings(metadata.group_configs(self.queue.name()), topic);
         }
     }
@@ -431,8 +431,13 @@ impl PartitionQueuesHandler<'_> {
 
     /// Does the work that is possible now.
     pub fn run(&mut self, cx: &mut Cx<'_>, connections: &mut Connections, lane: &mut Lane) {
+        let is_deleted = cx.view.state().topic_of(self.context.partition).is_none();
         for active in self.state.queues.values_mut() {
             active.waiters.follow_reader(cx, connections);
+            if is_deleted {
+                let waiters = std::mem::take(&mut active.waiters).into_recipients();
+                waiters.for_each(|recipient| recipient.fail(cx, connections));
+            }
         }
 
         // If the journal cannot be appended to the log, it must not grow. A completed read is then dropped and retried

@@ -120,7 +120,7 @@ impl Lane {
 
     pub fn on_start_serving(&mut self, cx: &Cx<'_>, epoch: Epoch) {
         // Batches of a deleted topic may have arrived since this log was opened.
-        self.drop_deleted_partitions(cx.view);
+        self.drop_purged_partitions(cx.view);
         self.times.leaderless.on_elected(cx.now.monotonic);
         self.meter = Some(Meter::new(self.traffic, cx.now.monotonic));
         tracing::info!(lane = self.id.0, epoch = epoch.0, "became leader");

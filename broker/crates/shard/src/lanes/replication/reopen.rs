@@ -59,7 +59,7 @@ impl Lane {
 
     /// Tells a new log which partitions it holds according to the view.
     pub(crate) fn open_partitions(&mut self, cx: &Cx<'_>) {
-        for topic in cx.view.state().topics().values() {
+        for topic in cx.view.state().stored_topics() {
             for (partition, assignment) in topic.partitions() {
                 if assignment.lane == self.id {
                     open_in_log(&mut self.log, partition, topic);

@@ -97,7 +97,7 @@ fn any_broker_creates_a_topic_and_applies_the_change_before_replying() {
     let broker = follower(&cluster);
     let client = cluster.ask(broker, &topic_create("by-0", 3));
     assert_eq!(refusal(&mut cluster, broker, client), ErrorCode::TopicExists);
-    let client = cluster.ask(broker, &TopicDelete { name: "nobody".into(), timeout_ms: 0 });
+    let client = cluster.ask(broker, &TopicDelete::of("nobody"));
     assert_eq!(refusal(&mut cluster, broker, client), ErrorCode::UnknownTopic);
 }
 
@@ -225,7 +225,7 @@ fn broker_far_behind_catches_up_from_a_metadata_snapshot() {
         let name = format!("t{n}");
         cluster.world(leader).ask(client, 1, &topic_create(&name, 3));
         cluster.run();
-        cluster.world(leader).ask(client, 2, &TopicDelete { name, timeout_ms: 0 });
+        cluster.world(leader).ask(client, 2, &TopicDelete { name, timeout_ms: 0, purge: false });
         cluster.run();
     }
     cluster.pass(Nanos::from_secs(1));

@@ -355,14 +355,14 @@ fn topics_can_be_created_listed_described_and_deleted() {
 
     let reader = world.client(0);
     world.ask(reader, 1, &fetch_of(&[(partitions[0], 0)], 30_000, 1));
-    world.ask(client, 4, &TopicDelete { name: "orders".into(), timeout_ms: 0 });
+    world.ask(client, 4, &TopicDelete::of("orders"));
     assert_eq!(world.take_one(client).kind, FrameKind::TopicDeleteReply);
     let found = records(&world.take_one(reader));
     let unknown = Some(ErrorCode::UnknownPartition);
     assert_eq!(found[0].0.error, unknown, "a fetch that waits on a deleted topic is answered");
     world.send(client, &produce(partitions[0], Durability::None, 5, &batch("x", 1)));
     world.ask(client, 6, &TopicDescribe { name: "orders".into() });
-    world.ask(client, 7, &TopicDelete { name: "orders".into(), timeout_ms: 0 });
+    world.ask(client, 7, &TopicDelete::of("orders"));
     let frames = world.take(client);
     assert_eq!(
         codes(&frames),

@@ -174,7 +174,7 @@ fn wrong_epoch_is_refused_and_deleted_topic_ends_the_session_at_once() {
     assert_eq!(response.error_code, KafkaError::INVALID_FETCH_SESSION_EPOCH);
 
     consumer.ask(&mut world, &[]);
-    world.call(admin, 9, &TopicDelete { name: "orders".into(), timeout_ms: 0 });
+    world.call(admin, 9, &TopicDelete::of("orders"));
     let response = consumer.take(&mut world).unwrap();
     assert_eq!(response.error_code, KafkaError::FETCH_SESSION_ID_NOT_FOUND);
 }

@@ -294,7 +294,7 @@ fn protected_topic_outlasts_deletions_rewrites_and_restarts_until_the_protection
     assert_eq!(delete(&mut world, Some("t"), Uuid::default()), KafkaError::POLICY_VIOLATION);
     assert_eq!(delete(&mut world, None, topic_id), KafkaError::POLICY_VIOLATION);
     let native = world.client(1);
-    let refused = world.call(native, 1, &TopicDelete { name: "t".into(), timeout_ms: 0 });
+    let refused = world.call(native, 1, &TopicDelete::of("t"));
     assert_eq!(refused.error().code, ErrorCode::TopicProtected);
 
     change_natively(&mut world, ConfigChange::delete(PROTECTED_CONFIG));

@@ -109,7 +109,7 @@ fn deleted_topics_stay_deleted_and_partition_ids_are_not_reused_after_a_restart(
     let mut world = World::new(1);
     let client = world.client(0);
     let first = world.create_topic(client, "orders", 2);
-    let delete = corelog_protocol::message::TopicDelete { name: "orders".into(), timeout_ms: 0 };
+    let delete = corelog_protocol::message::TopicDelete::of("orders");
     world.ask(client, 1, &delete);
     world.take(client);
     world.crash_and_restart(1);

@@ -69,6 +69,7 @@ mod timestamps;
 mod topic_configs;
 mod topic_lists;
 mod transactions;
+mod undelete;
 mod users;
 
 use corelog_sim::scene as world;

@@ -84,7 +84,7 @@ fn group_in_lane(cluster: &mut Cluster) -> String {
 }
 
 fn delete(name: &str) -> TopicDelete {
-    TopicDelete { name: name.into(), timeout_ms: 0 }
+    TopicDelete::of(name)
 }
 
 /// The error of a reply, or of its first partition.

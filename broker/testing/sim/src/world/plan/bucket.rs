@@ -62,6 +62,11 @@ impl Plan {
             // The disks can only repair the records that they still have.
             bucket.local_retention_ms = pick(random, &[0, 500, 3_000]);
         }
+        // A repair ends with a restore point, which needs a voter with a correct clock. With more brokers than voters,
+        // two jumps can leave none.
+        if plan.brokers > 3 {
+            plan.undo_clock_jumps();
+        }
         plan
     }
 

@@ -8,6 +8,15 @@ use super::{FaultKind, MILLIS, Plan, QUIET_START, Theme, pick};
 const HOUR_MS: i64 = 3_600_000;
 
 impl Plan {
+    /// Corrects all clocks that have jumped so far, at the end of the workload.
+    pub fn undo_clock_jumps(&mut self) {
+        for (_, fault) in self.faults.clone() {
+            if let FaultKind::WallJump { broker, millis } = fault {
+                self.faults.push((self.end, FaultKind::WallJump { broker, millis: -millis }));
+            }
+        }
+    }
+
     pub fn with_wrong_clocks(mut self) -> Self {
         // These themes guarantee that no broker restarts.
         if matches!(self.theme, Theme::Calm | Theme::Silence) {

@@ -13,6 +13,7 @@ use anyhow::{Context, Result, ensure};
 use corelog::{Builder, Durability, Error, Offset, Record, Report, ShardId};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::ids::NameTag;
 use corelog_protocol::message::Hello;
 use corelog_protocol::preamble::Preamble;
 use corelog_protocol::produce::Produce;
@@ -158,6 +159,7 @@ fn polled_producer_starts_no_thread() -> Result<()> {
         let batch = builder.finish();
         let produce = Produce {
             partition,
+            name_tag: NameTag::UNSTATED,
             timeout_ms: 0,
             durability,
             want_stages: false,

@@ -124,7 +124,7 @@ impl Load {
         };
         match cycle % 3 {
             0 => admin.alter_topic(topic, shorter).map(|_| "retention shortened"),
-            1 => admin.delete_topic(topic).map(|()| "topic deleted"),
+            1 => admin.delete_and_purge_topic(topic).map(|()| "topic deleted"),
             _ => (0..self.partitions).try_for_each(trim).map(|()| "records deleted"),
         }
     }

@@ -141,3 +141,12 @@ fn cluster_goes_on_with_an_empty_bucket_after_the_operator_has_accepted_the_loss
         assert_eq!(reading.values, ["still on the disks"]);
     }
 }
+
+#[test]
+fn take_over_claims_the_bucket_again_before_the_cluster_has_noticed_that_it_is_empty() {
+    let (mut scene, _) = evicted();
+    scene.lose_all("");
+
+    scene.attach(&BucketOperate { takes_over: true, ..attachment() }).unwrap();
+    assert_eq!(scene.bucket().names("claims/"), ["claims/00000002".into()]);
+}

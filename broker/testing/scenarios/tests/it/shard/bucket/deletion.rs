@@ -15,7 +15,7 @@ use super::scene::{EVICTION, HOUR_MS, Scene, attachment};
 const HOUSEKEEPING: Nanos = Nanos::from_secs(70);
 
 fn delete_topic(scene: &mut Scene) {
-    scene.administer(&TopicDelete { name: "t".into(), timeout_ms: 0 });
+    scene.administer(&TopicDelete { purge: true, ..TopicDelete::of("t") });
     scene.pass(HOUSEKEEPING);
 }
 
@@ -230,4 +230,31 @@ fn first_point_that_arrives_after_the_sweep_of_its_objects_is_deleted_and_is_no_
     assert_eq!(scene.verify().inspections.condition, BucketCondition::Intact);
     assert_eq!(scene.bucket().content(&name), None);
     assert_eq!(scene.drill().values(partition), ["the first record"]);
+}
+
+#[test]
+fn folder_that_no_lane_owns_is_deleted_with_the_last_point_of_its_generation() {
+    let (mut scene, _) = evicted();
+    scene.operate(BucketAction::Hold);
+    scene.checkpoint();
+    let pack = scene.objects_with("the first record").remove(0);
+    let (_, name) = pack.rsplit_once('/').unwrap();
+    let content = scene.bucket().content(&pack);
+    // A recovery has started lane 1 empty, and has not known of lane 9. Lane 8 has just been added.
+    let orphans = ["1", "9"].map(|lane| format!("lanes/{lane}/00000000000000aa/{name}"));
+    let (_, suffix) = name.split_once('-').unwrap();
+    let added = format!("lanes/8/00000000000000aa/{:012}-{suffix}", 1_000_000_001);
+    for name in orphans.iter().chain([&added]) {
+        scene.bucket().tamper(name, content.clone());
+    }
+
+    let mut scene = scene.successor(PointChoice::Newest);
+    scene.checkpoint();
+    scene.verify();
+    assert_eq!(scene.bucket().names("00000000000000aa").len(), 3);
+
+    scene.operate(BucketAction::Release);
+    scene.checkpoint();
+    scene.verify();
+    assert_eq!(scene.bucket().names("00000000000000aa"), [added.into()]);
 }

@@ -138,7 +138,7 @@ fn erasure_finds_the_first_upload_of_a_record_that_was_uploaded_again() {
     lose_and_repair(&mut scene, &lost);
     assert_eq!(scene.objects_with("a secret").len(), 2);
 
-    scene.administer(&TopicDelete { name: "t".into(), timeout_ms: 0 });
+    scene.administer(&TopicDelete { purge: true, ..TopicDelete::of("t") });
     let operation = Operation::Erase { lanes: Vec::new() };
     scene.administer(&Operate { operation, check_only: false, timeout_ms: 0 });
     scene.pass(HOUSEKEEPING);

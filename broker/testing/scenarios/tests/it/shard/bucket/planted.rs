@@ -4,7 +4,7 @@ use std::panic::catch_unwind;
 
 use corelog_base::planted::{self, Bug};
 
-use super::{deletion, points, reading, repair};
+use super::{deletion, points, read_back, reading, repair};
 
 fn scenario_of(bug: Bug) -> fn() {
     match bug {
@@ -12,6 +12,7 @@ fn scenario_of(bug: Bug) -> fn() {
         Bug::SweepsUnfinishedUpload => deletion::sweep_leaves_the_uploads_behind_the_newest_point,
         Bug::RepairListsForeignPack => repair::repair_never_lists_a_pack_of_the_superseded_cluster,
         Bug::RestoreKeepsProducer => points::surviving_producer_cannot_commit_the_rest_of_a_transaction_that_the_restore_has_cut,
+        Bug::EvictsUnverified => read_back::damaged_object_is_uploaded_again_before_its_records_are_evicted,
         _ => panic!("{bug:?} has no scenario"),
     }
 }

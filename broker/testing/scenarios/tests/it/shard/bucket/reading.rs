@@ -376,6 +376,9 @@ fn retention_by_age_removes_evicted_records_and_then_their_objects() {
     scene.pass(Nanos::from_secs(300));
     let bounds = scene.query(OffsetsQuery::bounds(partition));
     assert_eq!(bounds.log_start, bounds.committed_end);
+    // The first restore point after the expiry still has the record.
+    scene.checkpoint();
+    scene.pass(Nanos::from_secs(300));
     scene.checkpoint();
     scene.verify();
     assert_eq!(scene.objects_with("the first record"), []);

@@ -337,18 +337,27 @@ fn renewal_takes_a_record_that_all_disks_have_lost_from_the_damaged_backup() {
 
 #[test]
 fn record_that_is_corrupt_on_the_only_disk_is_read_from_the_history() {
+    corrupt_record_is_read_from_the_bucket("remote.storage.enable", "false");
+}
+
+#[test]
+fn compacted_record_that_is_corrupt_on_the_only_disk_is_read_from_the_backup() {
+    corrupt_record_is_read_from_the_bucket("cleanup.policy", "compact");
+}
+
+fn corrupt_record_is_read_from_the_bucket(config: &str, value: &str) {
     let mut scene = Scene::with_bucket().successor(PointChoice::Newest);
     let partition = scene.partitions[1];
-    scene.configure("remote.storage.enable", "false");
-    scene.upload(partition, "the corrupt record");
-    scene.produce(partition, "the next record");
+    scene.configure(config, value);
+    scene.upload(partition, "a=the corrupt record");
+    scene.produce(partition, "b=the next record");
     (0..2).for_each(|_| scene.restart_all());
     assert!(scene.cluster.world(0).corrupt(b"the corrupt rec") > 0);
 
     // The first read of the record fails, and clients retry it.
     let end = scene.query(corelog_protocol::message::OffsetsQuery::bounds(partition)).committed_end;
     scene.call(partition, &fetch_committed(partition, end.0 - 2, 0)).unwrap();
-    assert_eq!(scene.values(partition), ["the corrupt record", "the next record"]);
+    assert_eq!(scene.values(partition), ["a=the corrupt record", "b=the next record"]);
 }
 
 #[test]
@@ -423,7 +432,7 @@ fn erased_records_leave_a_bucket_again_that_was_set_back() {
     scene.evict(other);
     let before = scene.bucket().snapshot();
 
-    scene.administer(&TopicDelete { name: "t".into(), timeout_ms: 0 });
+    scene.administer(&TopicDelete { purge: true, ..TopicDelete::of("t") });
     let operation = Operation::Erase { lanes: Vec::new() };
     scene.administer(&Operate { operation, check_only: false, timeout_ms: 0 });
     for _ in 0..2 {
@@ -536,4 +545,32 @@ fn offsets_that_compaction_has_removed_in_front_of_a_pack_are_no_loss() {
 
     scene.lose_all(".catalog");
     scene.assert_kept(partition, &["other=kept", "k=new"], 0);
+}
+
+#[test]
+fn hole_within_a_pack_does_not_hide_the_outcome_of_a_transaction_from_an_earlier_pack() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    let mut producer = scene.init("p", 600_000);
+    scene.write(&mut producer, partition, "a=committed");
+    scene.checkpoint();
+
+    scene.set_bucket_down(true);
+    scene.configure("cleanup.policy", "compact");
+    scene.produce(partition, "b=before the hole");
+    scene.fill_segment(partition);
+    scene.produce(partition, "filler=new");
+    scene.commit(&mut producer);
+    scene.restart_all();
+    scene.pass(Nanos::from_secs(120));
+    assert!(!scene.is_in_a_segment("filler=x"));
+
+    scene.configure("cleanup.policy", "delete");
+    scene.set_bucket_down(false);
+    scene.checkpoint();
+    scene.evict_all();
+    scene.pass(EVICTION);
+    assert!(!scene.is_in_a_segment("before the hole"));
+    scene.lose_all(".catalog");
+    scene.assert_kept(partition, &["a=committed", "b=before the hole", "filler=new"], 0);
 }

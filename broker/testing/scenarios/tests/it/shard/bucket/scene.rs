@@ -189,6 +189,13 @@ impl Scene {
         }
     }
 
+    /// Shrinks all disks, so that they are low on space but not full.
+    pub fn make_disks_low(&mut self) {
+        for world in self.cluster.brokers.iter_mut().map(|member| &mut member.world) {
+            world.disk_bytes_max = world.disk_bytes_max - world.free_bytes() + (400 << 10);
+        }
+    }
+
     pub fn set_bucket_down(&mut self, is_down: bool) {
         self.set_bucket_fault(move |request| is_down.then(|| unavailable(request)));
     }

@@ -96,7 +96,7 @@ fn broker_that_missed_a_deletion_brings_no_record_into_a_new_topic_of_that_name(
     let mut scene = Scene::new();
     scene.partitions.into_iter().for_each(|partition| scene.produce(partition, "old"));
     scene.fail_over(2);
-    scene.administer(&TopicDelete { name: "t".into(), timeout_ms: 0 });
+    scene.administer(&TopicDelete { purge: true, ..TopicDelete::of("t") });
     let partitions = scene.create(&topic_create("t", 3));
     partitions.into_iter().for_each(|partition| scene.produce(partition, "new"));
 

@@ -209,7 +209,7 @@ fn aborted_atomic_writes_hold_up_only_their_user_until_their_topic_is_deleted() 
     users.call(users.shop, &atomic(200, 1, users.orders)).unwrap();
 
     let superuser = users.world.superuser(0);
-    users.call(superuser, &TopicDelete { name: "table".into(), timeout_ms: 0 }).unwrap();
+    users.call(superuser, &TopicDelete { purge: true, ..TopicDelete::of("table") }).unwrap();
     users.world.pass(Nanos::from_secs(90));
     assert_eq!(crowding(&mut users.world), None);
     users.call(users.other, &atomic(101, 1, users.own)).unwrap();

@@ -232,7 +232,7 @@ fn partitions_count_for_their_creator_also_after_a_restart() {
     let changes = TopicChanges { partitions: Some(4), ..Default::default() };
     let grow = TopicAlter { name: "first".into(), changes, configs: Vec::new(), timeout_ms: 0 };
     assert_eq!(world.call(superuser, 2, &grow).error().code, ErrorCode::LimitReached);
-    let delete = TopicDelete { name: "second".into(), timeout_ms: 0 };
+    let delete = TopicDelete::of("second");
     assert_eq!(world.call(client, 3, &delete).kind, FrameKind::TopicDeleteReply);
     assert_eq!(world.call(client, 4, &grow).kind, FrameKind::TopicAlterReply);
 }

@@ -147,7 +147,7 @@ fn only_an_admin_reads_the_audit_topic_and_only_the_key_changes_it() {
     let settings = Some(with!(QueueSettings { dead_letter_topic: name() }));
     let queue = with!(QueueConfigure { partition: scene.orders[0], queue: "q".into(), settings });
     for reply in [
-        scene.call(boss, &TopicDelete { name: name(), timeout_ms: 0 }),
+        scene.call(boss, &TopicDelete { name: name(), timeout_ms: 0, purge: false }),
         scene.call(boss, &TopicAlter { name: name(), changes, configs: Vec::new(), timeout_ms: 0 }),
         scene.call(boss, &DeleteRecords { partition, before: Offset(1), timeout_ms: 0 }),
         scene.call(boss, &queue),

@@ -13,7 +13,7 @@ use corelog_protocol::access::ResourceKind::{Cluster, Group, Topic, Transactiona
 use corelog_protocol::access::{CLUSTER_NAME, Operation, ResourceKind};
 use corelog_protocol::batch::BATCH_HEADER_BYTES;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
-use corelog_protocol::ids::{BrokerId, Offset, PartitionId, ProducerId};
+use corelog_protocol::ids::{BrokerId, NameTag, Offset, PartitionId, ProducerId, TopicId};
 use corelog_protocol::{Durability, ErrorCode, message as native};
 use corelog_sim::scene::{Client, batch, frame, kafka_fetch, kafka_produce, produce, topic_create};
 
@@ -130,7 +130,15 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
         FrameKind::TopicList => sample!(TopicList::default(), &[]),
         FrameKind::TopicDescribe => sample!(TopicDescribe { name }, &[(Describe, Topic, topic)]),
         FrameKind::TopicDelete => {
-            sample!(TopicDelete { name, timeout_ms: 0 }, &[(Delete, Topic, topic)])
+            sample!(TopicDelete { name, timeout_ms: 0, purge: false }, &[(Delete, Topic, topic)])
+        }
+        FrameKind::DeletedTopicList => sample!(DeletedTopicList::default(), &[]),
+        FrameKind::TopicUndelete => {
+            sample!(TopicUndelete { id: TopicId(u32::MAX), name }, &[on_cluster(Alter)])
+        }
+        FrameKind::TopicPurge => {
+            let purge = TopicPurge { ids: vec![TopicId(u32::MAX)] };
+            sample!(purge, &[on_cluster(AlterConfigs), (Delete, Topic, "*")])
         }
         FrameKind::TopicAlter => {
             let changes = with!(TopicChanges { partitions: Some(3), retention_ms: Some(1 << 40) });
@@ -241,7 +249,11 @@ fn native_transaction_sample(kind: FrameKind, names: Names) -> Option<Sample> {
             let write = with!(TransactionWrite {
                 producer: ProducerId(7),
                 atomic_number: 1,
-                batches: vec![TransactionBatch { partition, bytes: Some(batch("new", 1)) }],
+                batches: vec![TransactionBatch {
+                    partition,
+                    bytes: Some(batch("new", 1)),
+                    name_tag: NameTag::UNSTATED
+                }],
                 acceptances: vec![with!(TransactionAcceptance { partition, queue: "jobs".into() })],
                 group: id,
                 offsets: vec![with!(TransactionOffset { partition })]

@@ -13,7 +13,7 @@ mod transactions;
 use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_kafka::codec::Uuid;
-use corelog_kafka::ids::topic_uuid;
+use corelog_kafka::ids::uuid_of;
 use corelog_kafka::message::Api;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Operation, Pattern, Principal, ResourceKind, Rule};
@@ -130,7 +130,7 @@ impl Scene {
     }
 
     fn uuid(&mut self, topic: &str) -> Uuid {
-        topic_uuid(CLUSTER, self.world.describe(self.superuser, topic).id)
+        uuid_of(CLUSTER, self.world.describe(self.superuser, topic).id, 0)
     }
 
     /// The version of the metadata, and the ends of all logs.

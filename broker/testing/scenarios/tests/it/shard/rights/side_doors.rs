@@ -166,9 +166,9 @@ fn rule_for_another_host_allows_nothing() {
 }
 
 #[test]
-fn commit_passes_although_one_of_its_topics_is_deleted() {
+fn commit_passes_although_one_of_its_topics_is_purged() {
     let mut scene = scene_with_exception();
-    scene.call(scene.superuser, &TopicDelete { name: "secret".into(), timeout_ms: 0 });
+    scene.call(scene.superuser, &TopicDelete { purge: true, ..TopicDelete::of("secret") });
     let client = scene.native(0, "shop");
     let joined = scene.call(client, &join("one", &["orders"], ""));
     assert_eq!(refusal(&joined), None);

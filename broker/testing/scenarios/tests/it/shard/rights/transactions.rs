@@ -4,6 +4,7 @@
 use corelog_protocol::access::Operation::Write;
 use corelog_protocol::access::ResourceKind::{Topic, TransactionalId};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
+use corelog_protocol::ids::NameTag;
 use corelog_protocol::message::{
     TRANSACTIONS_TOPIC, TopicDescribe, TransactionBatch, TransactionChanged, TransactionInit,
     TransactionList, TransactionListReply, TransactionWrite, transaction_home,
@@ -33,7 +34,11 @@ fn user_without_the_right_on_a_transactional_id_cannot_join_with_its_producer_id
     let batch = builder.finish().to_vec();
 
     for partition in scene.orders.clone() {
-        let batches = vec![TransactionBatch { partition, bytes: Some(batch.clone()) }];
+        let batches = vec![TransactionBatch {
+            partition,
+            bytes: Some(batch.clone()),
+            name_tag: NameTag::UNSTATED,
+        }];
         let write = TransactionWrite { producer, epoch, batches, ..Default::default() };
         for shard in 0..2 {
             let stranger = scene.native(shard, "stranger");

@@ -235,7 +235,7 @@ fn transaction_commits_its_other_parts_when_one_of_its_topics_is_deleted() {
     scene.accept(&mut producer, &job).unwrap();
     let group = scene.group_at(0);
     scene.stage(&mut producer, &group, doomed[0], 1).unwrap();
-    scene.cluster.call(0, &TopicDelete { name: "doomed".into(), timeout_ms: 0 }, MOMENT);
+    scene.cluster.call(0, &TopicDelete::of("doomed"), MOMENT);
     let late = scene.ask(1, &producer.write(&[(doomed[1], "late")]));
     assert_eq!(scene.wait(late), Err(ErrorCode::UnknownPartition));
     scene.commit(&mut producer);

@@ -294,7 +294,7 @@ fn deletion_of_a_topic_frees_its_aborted_ranges_although_a_replica_is_absent() {
     let (mut producer, other) = (scene.producer(), scene.create(&topic_create("other", 3))[1]);
     scene.fail_over(2);
     assert!(abort_until_refused(&mut scene, &mut producer, 100) < LANE_ITEMS_MAX);
-    scene.cluster.call(0, &TopicDelete { name: "t".into(), timeout_ms: 0 }, CLEANING);
+    scene.cluster.call(0, &TopicDelete { purge: true, ..TopicDelete::of("t") }, CLEANING);
     scene.write(&mut producer, other, "committed");
     scene.commit(&mut producer);
     scene.restart(2);

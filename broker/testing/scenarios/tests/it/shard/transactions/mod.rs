@@ -13,7 +13,7 @@ pub mod groups;
 mod kafka;
 mod planted;
 pub mod producer;
-mod queues;
+pub mod queues;
 pub mod reader;
 mod refusals;
 pub mod scene;

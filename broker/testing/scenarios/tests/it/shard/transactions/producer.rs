@@ -55,6 +55,7 @@ impl Producer {
     pub fn write(&mut self, records: &[(PartitionId, &str)]) -> TransactionWrite {
         let batches = records.iter().map(|&(partition, text)| TransactionBatch {
             partition,
+            name_tag: Default::default(),
             bytes: Some(self.batch(partition, &[text])),
         });
         let batches = batches.collect();

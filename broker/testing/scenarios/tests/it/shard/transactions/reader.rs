@@ -29,6 +29,8 @@ pub struct Reading {
     pub stable_end: u64,
     pub committed_end: u64,
     next: u64,
+    /// The first read of lost records fails once, and then goes to the bucket.
+    retried_at: Option<u64>,
     /// A Kafka client learns only where an aborted range begins, and ends it at the marker.
     aborting: BTreeSet<ProducerId>,
 }
@@ -54,6 +56,11 @@ impl Reading {
         if let Some(corrupt) = &fetched.corrupt {
             (self.next, self.corrupt_count) = (corrupt.end.0, self.corrupt_count + 1);
             self.aborting.clear();
+            return true;
+        }
+        if fetched.error == Some(ErrorCode::StorageUnavailable)
+            && self.retried_at.replace(self.next) != Some(self.next)
+        {
             return true;
         }
         assert_eq!(fetched.error, None, "at offset {}", self.next);

@@ -3,7 +3,7 @@
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::{PRODUCER_EPOCH_MAX, SEQUENCE_MAX, TransactionOutcome, set_producer};
-use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
+use corelog_protocol::ids::{NameTag, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
     TRANSACTIONS_TOPIC, TransactionAcceptance, TransactionBatch, TransactionEnd, TransactionInit,
     TransactionProducers, TransactionState, TransactionWrite,
@@ -58,7 +58,11 @@ fn forged_markers_and_foreign_batches_are_refused_and_leave_the_transaction_open
     for batch in [marker, plain, foreign, vec![0xff; 100], Vec::new()] {
         assert!(scene.produce_batch(partition, &batch).is_err(), "{batch:?}");
         for atomic_number in [0, 1] {
-            let batches = vec![TransactionBatch { partition, bytes: Some(batch.clone()) }];
+            let batches = vec![TransactionBatch {
+                partition,
+                bytes: Some(batch.clone()),
+                name_tag: NameTag::UNSTATED,
+            }];
             let write = TransactionWrite { batches, atomic_number, ..producer.write(&[]) };
             assert!(scene.call(partition, &write).is_err(), "{batch:?}");
         }
@@ -113,7 +117,11 @@ fn extreme_numbers_are_answered_and_leave_nothing_open() {
                 epoch.min(PRODUCER_EPOCH_MAX),
                 SEQUENCE_MAX,
             );
-            writes[0].batches.push(TransactionBatch { partition, bytes: Some(batch) });
+            writes[0].batches.push(TransactionBatch {
+                partition,
+                bytes: Some(batch),
+                name_tag: NameTag::UNSTATED,
+            });
             let (offset, lease) = (Offset(extreme), extreme);
             writes[1].acceptances.push(TransactionAcceptance { offset, lease, ..job.clone() });
             group.add_offset(&mut writes[2], partition, extreme);
