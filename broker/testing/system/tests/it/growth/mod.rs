@@ -120,7 +120,7 @@ fn last_copy_becomes_a_cluster_of_its_own() -> Result<()> {
         (1..=3).try_for_each(|host| hosts.kill(host))?;
 
         hosts.run_on(1, &manual("Inspect the files of a stopped broker", 2)?)?;
-        hosts.run_on(1, &manual("Recover the last copy", 1)?)?;
+        hosts.run_on(1, &manual("Some disks are left", 1)?)?;
         edit_settings(&hosts, "1", |settings| _ = settings.remove("cluster"))?;
         hosts.restart(1)?;
         let mut operator = hosts.operator.clone();
