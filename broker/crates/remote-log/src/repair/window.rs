@@ -245,6 +245,14 @@ impl Window {
         parts: Vec<Part>,
         starts: &LogStarts,
     ) -> Result<Vec<CatalogRef>, BucketError> {
+        // A partition with pieces keeps its totals even if all its earlier records have expired. Otherwise its bytes
+        // would be counted from 0 here but not in the later catalogs, and size-based retention would remove too much.
+        let mut starts = starts.clone();
+        for (partition, _) in self.pieces.iter().filter(|(_, pieces)| !pieces.is_empty()) {
+            starts.0.entry(*partition).and_modify(|start| *start = Offset(0));
+        }
+        let starts = &starts;
+
         let mut packs = in_order(self.pieces).into_iter().peekable();
         let mut catalog = Catalog::after(parts.into_iter(), starts);
         let mut stored = Vec::new();

@@ -574,3 +574,26 @@ fn hole_within_a_pack_does_not_hide_the_outcome_of_a_transaction_from_an_earlier
     scene.lose_all(".catalog");
     scene.assert_kept(partition, &["a=committed", "b=before the hole", "filler=new"], 0);
 }
+
+#[test]
+fn size_retention_keeps_its_bytes_after_a_repair_of_a_partly_trimmed_catalog() {
+    let mut scene = Scene::with_bucket();
+    let partition = scene.partitions[1];
+    scene.upload(partition, &"x".repeat(20_000));
+    scene.upload(partition, "kept");
+    // These restore points fill the first catalog, so that the totals continue in a second one.
+    let other = scene.create(&corelog_sim::scene::topic_create("other", 3))[1];
+    (0..70).for_each(|_| scene.upload(other, "record"));
+    scene.evict_all();
+
+    let trim = DeleteRecords { partition, before: Offset(1), timeout_ms: 0 };
+    scene.call(partition, &trim).unwrap();
+    let mut full = scene.bucket().names(".catalog");
+    full.retain(|name| scene.bucket().content(name).unwrap().len() > 4_000);
+    scene.lose(&full);
+    assert!(scene.verify().may_evict());
+
+    scene.configure("retention.bytes", "10000");
+    scene.pass(Nanos::from_secs(300));
+    assert_eq!(scene.read_from(scene.leader(partition), partition, 1).values, ["kept"]);
+}
