@@ -256,4 +256,13 @@ fn accounts_and_disk_quotas_have_series() {
     until(|| send().is_err(), |is_refused| *is_refused);
     until(|| broker.metric(r#"quota_disk_refusals_total{shard="0"}"#), |count| *count >= 1.0);
     lint(broker);
+
+    // A deleted topic does not count toward the quota, so it may not fit when it comes back.
+    client.admin().delete_topic("orders").unwrap();
+    let refused = broker.json(&["topic", "undelete", "orders", "--yes"]).to_string();
+    assert!(refused.contains("would fill the disk quota of orders"), "{refused}");
+    assert_eq!(
+        broker.json(&["topic", "undelete", "orders", "--as", "old", "--yes"])["name"],
+        "old"
+    );
 }

@@ -150,9 +150,8 @@ fn check_record(cx: &mut Evaluation<'_>, record: &BucketRecord, activity: &Bucke
         let summary =
             format!("the cluster only reads {url}, and takes no restore points: {reason}");
         let advice = format!(
-            "a drill needs no action; to keep using this cluster, `corelog bucket attach {url}` claims \
-             the bucket, or says why it cannot; otherwise stop this cluster, or give the bucket up \
-             with `corelog bucket detach`"
+            "if this cluster replaces the bucket's owner, run `corelog bucket attach {url} --take-over`; if it is \
+             a temporary copy, stop it when you are done; to keep it without the bucket, run `corelog bucket detach`"
         );
         cx.add(Condition::BucketReadOnly, "", summary, &advice);
     }

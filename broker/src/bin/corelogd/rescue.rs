@@ -8,7 +8,7 @@ use base64::prelude::BASE64_STANDARD;
 use corelog_broker::{ExportedRecord, NewBroker, Recovery, StartError, Survey, Survivors};
 use serde_json::{Map, Value, json};
 
-use crate::restore::mending_report;
+use crate::restore::{jump_report, mending_report};
 use crate::say;
 
 #[derive(clap::Args)]
@@ -65,6 +65,9 @@ pub fn recover(arguments: &RecoverArguments) -> Result<i32, StartError> {
     }
     if arguments.reuse_offsets {
         recovery.reuse_offsets();
+    }
+    if arguments.dry_run {
+        say(&jump_report(recovery.jumps()));
     }
 
     let warning = "This takes the directories out of their old cluster. This cannot be undone.";

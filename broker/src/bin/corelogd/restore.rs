@@ -181,16 +181,21 @@ fn search_report(found: FoundTopic) -> String {
 /// Describes how a restore or a recovery affects the old cluster's clients.
 pub fn mending_report(mended: Mended, jumps: OffsetJumps) -> String {
     let Mended { fenced_ids, open_transactions, offsets_cut_back } = mended;
-    let offsets = match jumps.offsets() {
-        0 => "New records get the next offsets, which lost records may have had.".into(),
-        count => format!(
-            "New records skip at least {count} offsets, so that no consumer's old position hides them."
-        ),
-    };
+    let offsets = jump_report(jumps);
     format!(
         "\nOpen transactions that abort: {open_transactions}. Fenced transactional ids: {fenced_ids}. Offsets of \
          groups that were beyond an end: {offsets_cut_back}.\n{offsets}"
     )
+}
+
+/// Says at which offsets the new cluster continues.
+pub fn jump_report(jumps: OffsetJumps) -> String {
+    match jumps.offsets() {
+        0 => "New records get the next offsets, which lost records may have had.".into(),
+        count => format!(
+            "New records skip at least {count} offsets, so that no consumer's old position hides them."
+        ),
+    }
 }
 
 fn next_steps(restore: &Restore, restored: &Restored) -> String {

@@ -117,6 +117,7 @@ fn repair_of(folder: LaneFolder, root: ObjectRef, partition: PartitionId) -> Rep
         remote_log_end: Offset(4),
         compacted_end: Offset(4),
         holes: Vec::new(),
+        has_all_markers: false,
         aborted: Vec::new(),
         aborted_from: Offset(4),
         latest: Times::NONE,

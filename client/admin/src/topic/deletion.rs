@@ -187,9 +187,7 @@ impl UndeleteTopic {
 
     /// Refuses a topic that would fill a disk quota, because the quota's live topics would then reject records.
     fn check_disk_quotas(&self, session: &Session, deleted: &DeletedTopicSummary) -> Result<()> {
-        // A cluster without a key has no quotas.
-        let Ok(quotas) = session.admin.list_quotas() else { return Ok(()) };
-        for Quota { entity, kind, limit } in quotas {
+        for Quota { entity, kind, limit } in session.admin.list_quotas()? {
             let (QuotaEntity::Topics(topics), QuotaKind::Disk) = (entity, kind) else { continue };
             if !topics.matches(self.name()) {
                 continue;

@@ -139,7 +139,8 @@ pub fn establish(
     }
     if expected.awaits_restore && is_unused_by_other_cluster(&listed, expected) {
         for directory in &mut listed {
-            discard_metadata(directory.path)
+            // An unused broker has written only its metadata log.
+            remove_folders(directory.path)
                 .map_err(|error| StartError::directory(directory.path, "prepare", error))?;
             directory.identity = None;
         }
@@ -466,8 +467,8 @@ fn is_unused_by_other_cluster(listed: &[Listed<'_>], expected: Expected) -> bool
     newest(listed).is_some_and(has_other_id) && listed.iter().all(is_unused)
 }
 
-/// Removes the metadata log, which is all that an unused broker has written besides its identity.
-fn discard_metadata(directory: &Path) -> io::Result<()> {
+/// Durably removes everything that a broker has written, except its identity.
+pub(super) fn remove_folders(directory: &Path) -> io::Result<()> {
     for folder in identity::FOLDERS.map(|name| directory.join(name)) {
         if folder.exists() {
             fs::remove_dir_all(folder)?;

@@ -62,3 +62,29 @@ fn chown_opened(file: &OwnedFd, owner: (Uid, Gid)) -> rustix::io::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::{chown, symlink};
+
+    use super::*;
+
+    #[test]
+    fn restored_files_go_to_the_owner_of_the_parent_but_linked_files_do_not() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: only root can change the owner of a file");
+        }
+        let root = tempfile::tempdir().unwrap();
+        let [home, data, secret] = ["home", "home/data", "secret"].map(|it| root.path().join(it));
+        fs::create_dir_all(data.join("lanes")).unwrap();
+        chown(&home, Some(1234), Some(1234)).unwrap();
+        fs::write(data.join("lanes/segment"), "").unwrap();
+        fs::write(&secret, "").unwrap();
+        symlink(&secret, data.join("symbolic")).unwrap();
+        fs::hard_link(&secret, data.join("hard")).unwrap();
+
+        chown_to_broker_user(&data).unwrap();
+        let owners = [&data, &data.join("lanes/segment"), &secret];
+        assert_eq!(owners.map(|path| fs::metadata(path).unwrap().uid()), [1234, 1234, 0]);
+    }
+}

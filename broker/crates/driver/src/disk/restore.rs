@@ -124,9 +124,8 @@ impl Restore {
     pub(crate) fn abandon(&self) -> Result<(), StartError> {
         for directory in self.directories.iter().filter(|directory| self.has_marked(directory)) {
             let _lock = lock(directory)?;
-            let cleared = clear(directory)
-                .and_then(|()| File::open(directory)?.sync_all())
-                .and_then(|()| fs::remove_file(directory.join(UNFINISHED_FILE)));
+            let cleared =
+                clear(directory).and_then(|()| fs::remove_file(directory.join(UNFINISHED_FILE)));
             cleared.map_err(|error| StartError::directory(directory, "prepare", error))?;
         }
         Ok(())
@@ -246,16 +245,13 @@ fn entries_of(directory: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Removes only what a restore writes. The operator may have put other files there since the last attempt.
 fn clear(directory: &Path) -> io::Result<()> {
-    let unless_missing = |result: io::Result<()>| match result {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    };
     for file in [identity::FILE, METADATA_FILE, REPORT_FILE] {
-        unless_missing(fs::remove_file(directory.join(file)))?;
+        match fs::remove_file(directory.join(file)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
+        }
     }
-    identity::FOLDERS
-        .iter()
-        .try_for_each(|folder| unless_missing(fs::remove_dir_all(directory.join(folder))))
+    super::directories::remove_folders(directory)
 }
 
 fn finish(

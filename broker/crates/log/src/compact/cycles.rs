@@ -202,7 +202,8 @@ impl CyclePlanner<'_> {
     fn plan_aborted(&self, compaction_offset: &mut CompactionOffset, partition: &Partition) {
         let end = self.stable_end(partition);
         if self.wants_purge(partition, end) {
-            self.begin_cycle(compaction_offset, partition, self.time);
+            // Aborted records are removed whatever their age, so the time stays as it is.
+            self.begin_cycle(compaction_offset, partition, compaction_offset.time_max);
             self.begin_purge(compaction_offset, end);
         } else {
             // Clear any purge state left over from the partition's previous cleanup policy.

@@ -434,7 +434,9 @@ impl Scan {
     fn on_marker(&mut self, header: &EntryHeader, segment: Lsn, is_listed: bool) {
         let is_due = match &self.goal {
             Goal::SupersededKeys => header.base_offset.0 < self.compaction_offset.tombstone_end,
-            Goal::RemovedJobs(removed) => removed.contains(header.base_offset),
+            Goal::RemovedJobs(removed) => {
+                removed.contains(header.base_offset) && !self.compaction_offset.has_all_markers()
+            }
             Goal::ListOfJobs { .. } | Goal::AbortedRecords(_) => false,
         };
         // A marker that cannot be removed yet counts as a tombstone. In a topic with keys, this makes the leader begin

@@ -87,7 +87,9 @@ impl CheckpointImage {
             .iter_mut()
             .for_each(|transaction| shift(&mut transaction.deadline.0));
         for compaction_offset in &mut self.housekeeping.compactions {
-            shift(&mut compaction_offset.time_max);
+            if !compaction_offset.has_all_markers() {
+                shift(&mut compaction_offset.time_max);
+            }
             if let Tombstones::InGrace { since, .. } = &mut compaction_offset.tombstones {
                 // `since` is when the grace period of these tombstones began. Only forward jumps shift `since`, and the
                 // result is capped at the new time.

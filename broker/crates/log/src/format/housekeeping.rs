@@ -49,7 +49,8 @@ pub struct CompactionOffset {
     pub strict_cycle: u64,
     /// Only records below this offset are compacted.
     pub end: u64,
-    /// Only records up to this append time are compacted. In ms since the Unix epoch.
+    /// Only records up to this append time are compacted. In ms since the Unix epoch, or `i64::MIN` as long as the
+    /// cleaner may remove nothing but aborted records.
     pub time_max: i64,
     /// Tombstones below this offset may be removed.
     pub tombstone_end: u64,
@@ -67,6 +68,13 @@ pub enum Tombstones {
     /// The deleted values have been gone from all replicas since the time `since`. The tombstones stay for a grace
     /// period, so that a consumer that read a value earlier can still read its tombstone.
     InGrace { end: u64, since: i64 },
+}
+
+impl CompactionOffset {
+    /// True if the partition has never been compacted by key or as a queue, so that no transaction marker is missing.
+    pub fn has_all_markers(&self) -> bool {
+        self.time_max == i64::MIN
+    }
 }
 
 impl HousekeepingImage {

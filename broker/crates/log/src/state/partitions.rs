@@ -94,8 +94,8 @@ pub struct Partition {
     pub local_start: Offset,
     /// Local start in the latest lane checkpoint, which may not be committed yet.
     pub local_start_announced: Offset,
-    /// The range of offsets that are corrupt on the disks, and are therefore read from the bucket.
-    pub corrupt: Option<Box<Range<Offset>>>,
+    /// The ranges of offsets that are corrupt on the disks, and are therefore read from the bucket.
+    corrupt: Box<[Range<Offset>]>,
     pub next_offset: Offset,
     pub high_watermark: Offset,
     /// LSN of the last entry that recovery has found for this partition. Only recovery uses this field.
@@ -121,7 +121,7 @@ impl Partition {
             tiering: Tiering::Backup,
             local_start: Offset(0),
             local_start_announced: Offset(0),
-            corrupt: None,
+            corrupt: Box::default(),
             next_offset: Offset(0),
             high_watermark: Offset(0),
             seen_lsn: Lsn(0),
@@ -138,8 +138,20 @@ impl Partition {
     }
 
     pub fn add_corrupt(&mut self, offsets: Range<Offset>) {
-        let known = self.corrupt.get_or_insert_with(|| Box::new(offsets.clone()));
-        **known = known.start.min(offsets.start)..known.end.max(offsets.end);
+        /// A range that is dropped is added again by the next read of it.
+        const RANGES_MAX: usize = 64;
+
+        match &mut *self.corrupt {
+            // The remote log has the same records as the disk, so one range can cover everything in between. The backup
+            // is compacted differently, so it serves only the corrupt offsets.
+            [.., known] if self.tiering != Tiering::Backup => {
+                *known = known.start.min(offsets.start)..known.end.max(offsets.end);
+            }
+            known => {
+                let kept = &known[known.len().saturating_sub(RANGES_MAX - 1)..];
+                self.corrupt = kept.iter().cloned().chain([offsets]).collect();
+            }
+        }
     }
 
     /// Whether a read of this offset goes to the bucket.
@@ -163,9 +175,10 @@ impl Partition {
     /// The end of the corrupt range that contains this offset, capped at what the bucket has.
     #[inline]
     pub fn corrupt_end(&self, offset: Offset, tail: &Tail) -> Option<Offset> {
-        let corrupt = self.corrupt.as_ref()?;
-        let end = corrupt.end.min(self.substitute_end(corrupt.start, tail)?);
-        (corrupt.start.max(self.log_start)..end).contains(&offset).then_some(end)
+        self.corrupt.iter().find_map(|corrupt| {
+            let end = corrupt.end.min(self.substitute_end(corrupt.start, tail)?);
+            (corrupt.start.max(self.log_start)..end).contains(&offset).then_some(end)
+        })
     }
 
     /// Whether only the bucket has this offset.

@@ -15,6 +15,7 @@ use corelog_remote_log::{LogStarts, Needed, Repair, Repaired, Times, Upload};
 
 use super::scan::{Uploaded, publish};
 use super::view::LogView;
+use crate::format::housekeeping::CompactionOffset;
 use crate::format::tier::{Renewal, TierImage};
 use crate::step::RepairRequest;
 
@@ -38,12 +39,14 @@ pub fn plan(
         // compacted away (though never before its marker is uploaded). `aborted_from` is the offset from which the list
         // of abort markers is known to be complete.
         let compacted_end = Offset(log.tail.housekeeping.compacted_end(partition.id));
+        let compaction = log.tail.housekeeping.compaction(partition.id);
         let needed = Needed {
             log_start: partition.log_start,
             local_start: listed.local_start,
             remote_log_end: listed.remote_log_end,
             compacted_end,
             holes: image.holes_of(partition.id),
+            has_all_markers: compaction.is_none_or(CompactionOffset::has_all_markers),
             aborted: log
                 .tail
                 .transactions

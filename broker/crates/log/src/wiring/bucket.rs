@@ -127,10 +127,6 @@ impl Log {
         let end = lost.end.min(bucket_end).min(self.tail.transactions.stable_end(partition));
         let is_new = lost.start < end && !partition.is_read_from_bucket(lost.start, &self.tail);
         if is_new {
-            // The backup is compacted differently from the disk, so it must not serve the records between two ranges.
-            if partition.tiering == Tiering::Backup {
-                partition.corrupt = None;
-            }
             partition.add_corrupt(lost.start..end);
         }
         is_new

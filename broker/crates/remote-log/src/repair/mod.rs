@@ -75,6 +75,8 @@ pub struct Needed {
     /// Offset ranges that fall between two packs because the cleaner removed their batches before the upload. The
     /// ranges are in ascending order.
     pub holes: Vec<Range<Offset>>,
+    /// True if the cleaner has removed nothing but aborted records, so that no hole hides a transaction marker.
+    pub has_all_markers: bool,
     /// The lane's aborted ranges. Includes every range whose marker is at or above `aborted_from`.
     pub aborted: Vec<AbortedRange>,
     pub aborted_from: Offset,

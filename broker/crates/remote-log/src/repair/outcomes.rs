@@ -134,11 +134,16 @@ impl Scan<'_> {
         // If the lane has recorded this hole, the hole cannot have contained the abort marker of an open batch. The
         // batches before the hole were already in the remote log, so the cleaner kept their abort markers.
         if self.needed.holes.contains(&(self.outcomes.next..piece.extent.first)) {
-            self.outcomes.pass_hole(piece.extent.first);
+            self.pass_hole(piece.extent.first);
         }
         match self.read(piece).await? {
             Ok(bytes) => {
                 for entry in intact_entries(&bytes) {
+                    // The extent has passed its checksum, so any offsets missing inside it were removed by the cleaner.
+                    if self.needed.has_all_markers && entry.header.base_offset > piece.extent.first
+                    {
+                        self.pass_hole(entry.header.base_offset);
+                    }
                     self.outcomes.on_batch(&entry, piece.pack.object.id, is_undecided);
                 }
             }
@@ -146,6 +151,15 @@ impl Scan<'_> {
             Err(_) => self.outcomes.give_up(|_| true),
         }
         Ok(())
+    }
+
+    /// Advances across offsets that the cleaner has removed, and that held no abort marker of an open batch.
+    fn pass_hole(&mut self, end: Offset) {
+        if self.needed.has_all_markers {
+            self.outcomes.next = self.outcomes.next.max(end);
+        } else {
+            self.outcomes.pass_hole(end);
+        }
     }
 
     /// Reads past the window until all open transactions have ended.

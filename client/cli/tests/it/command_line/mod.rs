@@ -129,6 +129,31 @@ fn topic_commands_create_list_describe_alter_and_delete() {
 }
 
 #[test]
+fn undelete_and_purge_warn_about_other_topics_of_the_same_name() {
+    let Some(host) = Host::start() else { return };
+    for value in ["first\n", "second\n", "third\n"] {
+        host.ok(&["topic", "create", "t"], "");
+        host.ok(&["produce", "t"], value);
+        host.ok(&["topic", "delete", "t", "--yes"], "");
+    }
+    let ambiguous = host.run(&["topic", "undelete", "t", "--yes"]);
+    assert!(ambiguous.stderr.contains("3 deleted topics are named t"), "{}", ambiguous.stderr);
+
+    let listed = host.ok(&["topic", "list", "--deleted", "--json"], "");
+    let ids = listed.split(r#""id":"#).skip(1);
+    let ids =
+        ids.map(|rest| rest.trim_start().split(|it: char| !it.is_ascii_digit()).next().unwrap());
+    let mut ids: Vec<&str> = ids.collect();
+    ids.sort_by_key(|id| id.parse::<u32>().unwrap());
+
+    let purged = host.run(&["topic", "delete", "t", "--purge", "--id", ids[2], "--yes"]);
+    assert!(purged.stderr.contains("other deleted topics named t are kept"), "{}", purged.stderr);
+    let undeleted = host.run(&["topic", "undelete", "t", "--id", ids[0], "--yes"]);
+    assert!(undeleted.stderr.contains("Another topic has had the name t"), "{}", undeleted.stderr);
+    assert_eq!(host.ok(&["consume", "t"], ""), "first\n");
+}
+
+#[test]
 fn produced_records_are_printed_in_each_format() {
     let Some(host) = Host::start() else { return };
     host.ok(&["topic", "create", "t"], "");

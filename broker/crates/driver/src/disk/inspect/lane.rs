@@ -172,6 +172,8 @@ pub struct Lane {
     pub last_epoch: Epoch,
     /// The end of the log.
     pub position: Position,
+    /// The latest append time of an entry, in ms since the Unix epoch.
+    pub append_time: i64,
     pub log_starts: BTreeMap<PartitionId, Offset>,
     /// In the segments still to be read, entries from this LSN on are truncated.
     superseded_from: Lsn,
@@ -238,6 +240,7 @@ impl Lane {
             if !header.is_local() {
                 let end = Position { epoch: header.epoch, end: header.next_lsn() };
                 self.position = self.position.max(end);
+                self.append_time = self.append_time.max(header.append_time);
             }
             match header.kind {
                 EntryKind::Batch => {

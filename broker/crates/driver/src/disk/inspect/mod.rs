@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
 use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::time::Wall;
 use corelog_base::limits::BLOCK_BYTES;
 use corelog_controller::metadata::Metadata;
 use corelog_controller::raft::LogReplay;
@@ -43,6 +44,8 @@ pub struct Inspection {
     pending_journals: Vec<PathBuf>,
     /// The highest partition id that any lane knows.
     last_partition: Option<PartitionId>,
+    /// When the broker last appended to any lane.
+    pub(crate) append_time: Wall,
     /// The locks that prevent brokers from using the directories.
     #[allow(dead_code, reason = "held, not read")]
     locks: Vec<fs::File>,
@@ -138,6 +141,7 @@ impl Inspection {
             let known = lane.partitions.keys().chain(lane.log_starts.keys());
             let last = known.map(|partition| partition.without_queue_state()).max();
             inspection.last_partition = inspection.last_partition.max(last);
+            inspection.append_time = inspection.append_time.max(Wall(lane.append_time));
             for (partition, usage) in lane.partitions {
                 let name = match inspection.metadata.topic_of(partition) {
                     Some(topic) => topic.name.to_string(),

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use corelog_base::io::time::Wall;
 use corelog_controller::State;
 use corelog_log::{LogConfig, LogSettings};
 use corelog_protocol::batch::RECORDS_PER_BATCH_MAX;
@@ -40,10 +39,7 @@ pub(super) fn mend(
     let mut bounds = BTreeMap::new();
     let mut ranges = BTreeMap::new();
     let mut homes = Vec::new();
-    let mut newest_append_time = Wall(0);
-    let mut lanes = local_lanes(survivors, plan)?;
-    lanes.sort_by_key(|lane| plan.starts_empty(lane.config.lane));
-    for lane in lanes {
+    for lane in local_lanes(survivors, plan)? {
         let mut log = match lane.open() {
             // Skip the unreadable lane, because the broker will not serve it either.
             Err(OfflineError::Unreadable) if lane.config.accepts_lost_files => continue,
@@ -54,9 +50,8 @@ pub(super) fn mend(
 
         let size = if plan.starts_empty(lane.config.lane) {
             // The lane has no time of its own.
-            jumps.for_lost_lane().aged(newest_append_time, wall_now())
+            jumps.for_lost_lane().aged(plan.append_time(), wall_now())
         } else {
-            newest_append_time = newest_append_time.max(log.recovered_append_time());
             jumps.aged(log.recovered_append_time(), wall_now())
         };
         let end_of = |partition| bounds.get(&partition).map(|bounds| bounds.next_offset);

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::fmt;
 
+use corelog_base::io::time::Wall;
 use corelog_controller::{BrokerRecord, LaneReplica, State};
 use corelog_protocol::ids::{BrokerId, ClusterId, LaneId, PartitionId};
 use corelog_restore::NewestPoint;
@@ -86,6 +87,11 @@ impl Plan {
 
     pub fn metadata(&self) -> &State {
         &self.metadata
+    }
+
+    /// When any survivor last appended to a lane.
+    pub fn append_time(&self) -> Wall {
+        self.surveys.iter().map(|survey| survey.append_time).max().unwrap_or_default()
     }
 
     /// The survivors with their new numbers.
@@ -264,6 +270,7 @@ mod tests {
             metadata_directory: DirectoryId(0),
             metadata,
             partition_end: PartitionId(0),
+            append_time: Wall(0),
             lanes: logs.iter().map(copy).collect(),
         }
     }

@@ -6,13 +6,14 @@ use std::{fs, io};
 
 use corelog_base::codec::{DecodeError, Reader, Writer, fields};
 use corelog_base::io::disk::DirectoryId;
+use corelog_base::io::time::Wall;
 use corelog_controller::State;
 use corelog_protocol::ids::{BrokerId, Incarnation, LaneId, PartitionId, Position};
 
 use super::write_durably;
 use crate::process::start_error::StartError;
 
-const FORMAT: u8 = 1;
+const FORMAT: u8 = 2;
 
 /// One survivor's metadata, together with the positions at which its logs end.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,6 +31,8 @@ pub struct Survey {
     pub(super) metadata: State,
     /// An upper bound on the partition ids in the survivor's lanes.
     pub(super) partition_end: PartitionId,
+    /// When the survivor last appended to any lane.
+    pub(super) append_time: Wall,
     pub(super) lanes: Vec<LaneCopy>,
 }
 
@@ -85,6 +88,7 @@ impl Survey {
         writer.put(&self.metadata_directory);
         writer.bytes(&self.metadata.image());
         writer.put(&self.partition_end);
+        writer.put(&self.append_time);
         writer.put(&self.lanes);
         writer.finish()
     }
@@ -102,6 +106,7 @@ impl Survey {
             metadata_directory: reader.get()?,
             metadata: State::from_image(reader.bytes()?).map_err(|_| DecodeError)?,
             partition_end: reader.get()?,
+            append_time: reader.get()?,
             lanes: reader.get()?,
         };
         reader.finish()?;

@@ -223,6 +223,7 @@ fn survey_of(identity: &Identity, inspection: &Inspection) -> Survey {
         metadata_directory: identity.metadata_directory,
         metadata: inspection.metadata().clone(),
         partition_end: inspection.partition_end(),
+        append_time: inspection.append_time,
         lanes: inspection.metadata().lanes().iter().filter_map(copy_of).collect(),
     }
 }

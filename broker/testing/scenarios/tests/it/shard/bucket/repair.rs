@@ -6,7 +6,7 @@ use corelog_base::io::time::Nanos;
 use corelog_controller::bucket::{BucketRecord, Defects};
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
 use corelog_protocol::message::{
-    BucketAction, BucketOperate, DeleteRecords, Operate, Operation, TopicDelete,
+    BucketAction, BucketOperate, DeleteRecords, Operate, Operation, TopicDelete, TopicSettings,
 };
 use corelog_remote_log::{Index, Lineage, LogStarts, Needed, Repair, Times, Upload, point};
 use corelog_restore::PointChoice;
@@ -345,6 +345,27 @@ fn compacted_record_that_is_corrupt_on_the_only_disk_is_read_from_the_backup() {
     corrupt_record_is_read_from_the_bucket("cleanup.policy", "compact");
 }
 
+#[test]
+fn readers_at_two_corrupt_records_do_not_undo_each_others_fallback_to_the_backup() {
+    let mut scene = Scene::with_bucket().successor(PointChoice::Newest);
+    let partition = scene.partitions[1];
+    scene.configure("cleanup.policy", "compact");
+    for text in ["a=corrupt first", "b=intact", "c=corrupt second", "d=intact"] {
+        scene.upload(partition, text);
+    }
+    (0..2).for_each(|_| scene.restart_all());
+    assert!(scene.cluster.world(0).corrupt(b"corrupt first") > 0);
+    assert!(scene.cluster.world(0).corrupt(b"corrupt second") > 0);
+
+    // The readers take turns. The first read of each fails, and switches its record to the backup.
+    let end = scene.query(corelog_protocol::message::OffsetsQuery::bounds(partition)).committed_end;
+    let mut read =
+        |offset| scene.call(partition, &fetch_committed(partition, offset, 500)).unwrap();
+    let [.., first, second] = [4, 2, 4, 2].map(|back| read(end.0 - back));
+    let has = |payload: &[u8], text: &[u8]| payload.windows(text.len()).any(|bytes| bytes == text);
+    assert!(has(&first.payload, b"corrupt first") && has(&second.payload, b"corrupt second"));
+}
+
 fn corrupt_record_is_read_from_the_bucket(config: &str, value: &str) {
     let mut scene = Scene::with_bucket().successor(PointChoice::Newest);
     let partition = scene.partitions[1];
@@ -484,6 +505,7 @@ fn large_loss_stays_accepted_when_the_metadata_has_forgotten_its_packs() {
             remote_log_end: Offset(1),
             compacted_end: Offset(0),
             holes: Vec::new(),
+            has_all_markers: true,
             aborted: Vec::new(),
             aborted_from: Offset(1),
             latest: Times::NONE,
@@ -573,6 +595,41 @@ fn hole_within_a_pack_does_not_hide_the_outcome_of_a_transaction_from_an_earlier
     assert!(!scene.is_in_a_segment("before the hole"));
     scene.lose_all(".catalog");
     scene.assert_kept(partition, &["a=committed", "b=before the hole", "filler=new"], 0);
+}
+
+#[test]
+fn holes_from_aborted_records_do_not_hide_the_outcome_of_an_earlier_transaction() {
+    let mut scene = Scene::with(TopicSettings::unlimited(3), |config| {
+        config.transactions.lane_items_max = 16;
+    });
+    scene.attach(&attachment()).unwrap();
+    let partition = scene.partitions[1];
+    let (mut early, mut storm) = (scene.init("early", 600_000), scene.init("storm", 600_000));
+    scene.write(&mut early, partition, "aborted after its upload");
+    scene.checkpoint();
+
+    // The storm of aborts makes the cleaner remove its records before they are uploaded.
+    scene.set_bucket_down(true);
+    scene.produce(partition, "before the holes");
+    for round in 0..7 {
+        scene.write(&mut storm, partition, "aborted before its upload");
+        scene.abort(&mut storm);
+        if round == 3 {
+            scene.abort(&mut early);
+        }
+    }
+    scene.produce(partition, "after the holes");
+    scene.restart_all();
+    scene.pass(Nanos::from_secs(120));
+    assert!(!scene.is_in_a_segment("aborted before its upload"));
+
+    scene.set_bucket_down(false);
+    scene.checkpoint();
+    scene.evict_all();
+    scene.pass(EVICTION);
+    assert!(!scene.is_in_a_segment("before the holes"));
+    scene.lose_all(".catalog");
+    scene.assert_kept(partition, &["before the holes", "after the holes"], 0);
 }
 
 #[test]
