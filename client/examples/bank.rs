@@ -138,7 +138,9 @@ impl Bank {
             };
             match outcome {
                 Ok(()) => {}
-                Err(fenced @ TransactionError::Fenced) => return Err(fenced.into()),
+                Err(fatal @ (TransactionError::Fenced | TransactionError::Failed(_))) => {
+                    return Err(fatal.into());
+                }
                 // The queue knows the outcome, and either redelivers this transfer or delivers the next one.
                 Err(error) => eprintln!("transfer {number}: {error}"),
             }

@@ -10,8 +10,8 @@ use corelog_protocol::compression::PackFault;
 use corelog_protocol::ids::{LaneId, Offset};
 use corelog_protocol::message::{FailedPrecondition, LeaseEnd};
 
-use crate::Unreachable;
 use crate::cluster::NoPlan;
+use crate::{PendingRecord, Unreachable};
 
 /// The error for a reply whose type does not match its request.
 pub(crate) const WRONG_KIND: Error = Error::Protocol("answer of the wrong kind");
@@ -41,6 +41,20 @@ pub enum Error {
         /// Largest batch that the broker accepts.
         bytes_max: usize,
     },
+    /// A record with an [expected offset](crate::Record::expect_offset) is not stored, and never will be, because the
+    /// partition ended at another offset. All offsets below `end` are committed.
+    #[error(
+        "partition {partition} of topic {topic:?} ends at offset {end}, not at the expected offset {expected}"
+    )]
+    OffsetMismatch { topic: Arc<str>, partition: u32, expected: Offset, end: Offset },
+    /// A record was sent, but it is not known yet whether it is stored. The handle gives the final outcome. This is the
+    /// only indefinite result that a record can have.
+    #[error("{}", .0.cause())]
+    OutcomeUnknown(PendingRecord),
+    /// A record may or may not be stored, and the client cannot find out, for the given reason. This is the error in a
+    /// [`Resolution::Indeterminate`](crate::Resolution::Indeterminate). It is neither definite nor worth a retry.
+    #[error("cannot determine whether the record is stored: {0}")]
+    Indeterminate(Arc<Error>),
     /// The caller has passed an invalid name or number.
     #[error("{0}")]
     InvalidArgument(&'static str),
@@ -74,13 +88,13 @@ pub enum Error {
     )]
     QueueSettingsDiffer(Box<str>),
     /// The topic was deleted and recreated while it was read, so the position belongs to the old topic. Seek to
-    /// continue.
+    /// continue. A [conditional record](crate::Record::expect_offset) gets this error too, for its expected offset.
     #[error("topic {0:?} was deleted and recreated: its old offsets are invalid, seek to continue")]
     TopicRecreated(Arc<str>),
     /// The deadline passed. If `sent` is true, the request had been sent, so it may still be executed.
     #[error("the deadline passed {}", match sent {
         true => "without an answer; the outcome is unknown",
-        false => "before the request was sent",
+        false => "before the request was executed; it has no effect",
     })]
     DeadlineExceeded { sent: bool },
     /// The connection was lost after the request had been sent and before its reply arrived.
@@ -162,7 +176,8 @@ pub enum Error {
     /// The error is not [definite](Self::is_definite), since the other records are stored.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     RecordsFailed(Vec<FailedRecords>),
-    /// The client is closed.
+    /// The client is closed. Consumers and workers also return this once a [shutdown](crate::Client::begin_shutdown) has
+    /// begun.
     #[error("the client is closed")]
     Closed,
 }
@@ -215,14 +230,20 @@ impl Error {
     /// The code with which a broker has refused the request. `None` for all other errors.
     #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
-        if let Self::Refused(refusal) = self { Some(refusal.code) } else { None }
+        match self {
+            Self::Refused(refusal) => Some(refusal.code),
+            Self::OutcomeUnknown(pending) => pending.cause().code(),
+            _ => None,
+        }
     }
 
     /// True if the request was not executed and will not be. False if it may have been, or may still be.
     #[must_use]
     pub fn is_definite(&self) -> bool {
         match self {
-            Self::ConnectionLost
+            Self::OutcomeUnknown(_)
+            | Self::Indeterminate(_)
+            | Self::ConnectionLost
             | Self::ProducerForgotten(_)
             | Self::Protocol(_)
             | Self::Unfinished { .. }
@@ -246,6 +267,7 @@ impl Error {
             | Self::QuorumLost { .. }
             | Self::Protocol(_) => true,
             Self::Refused(refusal) => refusal.code.may_retry(),
+            Self::OutcomeUnknown(pending) => pending.cause().may_retry(),
             Self::FailedPrecondition(reason) => reason.is_temporary(),
             Self::NoPlan(why) => {
                 matches!(why, NoPlan::ControllerUnreachable | NoPlan::LoadNotKnown { .. })

@@ -34,7 +34,10 @@ mod polled;
 mod profile;
 pub mod queue;
 mod record;
+mod resolution;
 mod seed;
+#[cfg(unix)]
+pub mod testing;
 mod thread;
 pub mod transaction;
 mod unreachable;
@@ -64,6 +67,7 @@ pub use partition::{Partitioner, murmur2, partition_of_key};
 pub use polled::PolledProducer;
 pub use profile::{ClientCertificate, Login, Profile, ProfileError, Tls};
 pub use record::Record;
+pub use resolution::{PendingRecord, Resolution};
 pub use thread::{
     Admin, AsyncAdmin, AsyncClient, AsyncProducer, Batches, Builder, CallbackProducer, Client,
     ConsumeError, Consumer, Deliveries, Delivery, Producer, ReadToEnd, Records, Report,

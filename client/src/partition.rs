@@ -1,6 +1,13 @@
 //! Partitioners. Keys hash as in Kafka's default partitioner, so records with the same key reach the same partition
 //! from producers of either system.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use corelog_protocol::batch::NewRecord;
+
+use crate::{Error, Record};
+
 /// How to choose a partition for records that have neither a key nor a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -9,6 +16,40 @@ pub enum Partitioner {
     Sticky,
     /// Moves to the next partition for every record.
     RoundRobin,
+}
+
+/// The function from [`Builder::partition_with`](crate::Builder::partition_with).
+#[derive(Clone)]
+pub(crate) struct CustomPartitioner(pub Arc<Choose>);
+
+type Choose = dyn Fn(&Record<'_>, u32) -> Option<u32> + Send + Sync;
+
+impl CustomPartitioner {
+    /// Chooses one of a topic's `count` partitions, or returns `None` to leave the choice to the client.
+    pub fn choose(
+        &self,
+        topic: &str,
+        record: &NewRecord<'_>,
+        count: u32,
+    ) -> Result<Option<u32>, Error> {
+        let NewRecord { timestamp, key, value, headers } = *record;
+        let record = Record { key, value, headers, ..Record::to(topic).timestamp_ms(timestamp) };
+
+        // This may run on the IO thread, which must survive.
+        match catch_unwind(AssertUnwindSafe(|| self.0(&record, count))) {
+            Ok(Some(partition)) if partition >= count => {
+                Err(Error::UnknownPartition { topic: topic.into(), partition })
+            }
+            Ok(choice) => Ok(choice),
+            Err(_) => Err(Error::InvalidRecord("the custom partitioner has panicked")),
+        }
+    }
+}
+
+impl std::fmt::Debug for CustomPartitioner {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("CustomPartitioner")
+    }
 }
 
 /// Murmur2 of `bytes`, 32 bits, as Kafka's Java client computes it.

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use mio::{Events, Poll};
 
 use crate::clock::Clock;
-use crate::engine::{Accepted, Config, Effect, Effects, Engine, Event, LinkId};
+use crate::engine::{Accepted, AdminRequest, Config, Effect, Effects, Engine, Event, LinkId};
 use crate::error::report_at_drop;
 use crate::net::input::Buffers;
 use crate::net::links::Links;
 use crate::net::security::Security;
 use crate::net::socket::Sockets;
+use crate::resolution::PendingBatches;
 use crate::{Connection, Error, Metrics, Record, Report, net};
 
 /// Maximum number of sockets that one system call reports as ready.
@@ -24,7 +25,8 @@ const EVENTS_MAX: usize = 64;
 /// It offers the same guarantees as [`Producer`](crate::Producer), and supports TLS and logins. However, it makes
 /// progress only while one of its methods is running. Call [`poll`](Self::poll) continuously, or whenever the
 /// producer's file descriptor is readable or its [`timeout`](Self::timeout) has passed. Each record has a tag of your
-/// choice, which is returned with the record's result.
+/// choice, which is returned with the record's result. If that result is [`Error::OutcomeUnknown`], keep polling: a later
+/// poll gives its [`PendingRecord`](crate::PendingRecord) the final outcome.
 ///
 /// Once the producer's buffers have grown, sending a record needs no allocation. With TLS, rustls allocates for each
 /// write and read.
@@ -52,6 +54,7 @@ pub struct PolledProducer {
     close_timeout: Duration,
     /// Number of accepted records whose result the application has not received yet.
     records_queued: u64,
+    pending_batches: PendingBatches,
 }
 
 /// The engine, together with all the state that one of its steps changes.
@@ -60,8 +63,10 @@ struct Driven {
     effects: Effects<u64>,
     sockets: Sockets,
     clock: Clock,
-    /// The `Delivered` and `Failed` effects, which are kept until the next poll.
+    /// The outcomes of records, which are kept until the next poll.
     results: VecDeque<Effect<u64>>,
+    /// The result of the request that [`PolledProducer::prepare`] is waiting for.
+    prepared: Option<Result<(), Error>>,
 }
 
 impl PolledProducer {
@@ -78,6 +83,7 @@ impl PolledProducer {
             sockets: Sockets::new(Arc::new(readiness.registry().try_clone()?), security),
             clock: Clock::new(),
             results: VecDeque::new(),
+            prepared: None,
         };
 
         let events = Events::with_capacity(EVENTS_MAX);
@@ -89,6 +95,7 @@ impl PolledProducer {
             names,
             close_timeout,
             records_queued: 0,
+            pending_batches: PendingBatches::default(),
         };
         producer.resolve_names()?;
         Ok(producer)
@@ -114,6 +121,28 @@ impl PolledProducer {
             return Err(io::Error::new(ErrorKind::NotFound, failures.join("; ")));
         }
         Ok(())
+    }
+
+    /// Like [`Producer::prepare`](crate::Producer::prepare). This blocks, so call it before your event loop starts. The
+    /// results of earlier records are kept for the next poll.
+    ///
+    /// # Errors
+    /// As for [`Producer::prepare`](crate::Producer::prepare).
+    pub fn prepare(&mut self, topic: &str) -> Result<(), Error> {
+        let request = AdminRequest::Prepare { topic: topic.into(), partition: 0 };
+        self.driven.prepared = None;
+        self.driven.step(|links| {
+            let deadline =
+                links.now.monotonic.after(links.engine.producer_config().delivery_nanos_max);
+            links.engine.request(links.now, request, deadline, links.effects)
+        });
+
+        loop {
+            if let Some(result) = self.driven.prepared.take() {
+                return result;
+            }
+            self.work(self.driven.next_timer().unwrap_or_default()).or(Err(Error::Closed))?;
+        }
     }
 
     /// Accepts a record, and writes it to the socket unless the record has to wait for earlier records. Never blocks.
@@ -151,7 +180,7 @@ impl PolledProducer {
         patience: Duration,
         mut on_result: impl FnMut(u64, Result<&Report, &Error>),
     ) -> io::Result<()> {
-        let worked = self.work(patience);
+        let worked = self.work(patience.min(self.timeout().unwrap_or(patience)));
         self.report_results(&mut on_result);
         worked
     }
@@ -163,8 +192,7 @@ impl PolledProducer {
         if !self.driven.results.is_empty() {
             return Some(Duration::ZERO);
         }
-        let wake_at = self.driven.engine.next_wake()?;
-        Some(Duration::from_nanos(wake_at.since(self.driven.clock.monotonic())))
+        self.driven.next_timer()
     }
 
     /// Number of accepted records whose result has not been reported by a poll yet.
@@ -213,8 +241,7 @@ impl PolledProducer {
         self.report_results(on_result);
     }
 
-    fn work(&mut self, patience: Duration) -> io::Result<()> {
-        let mut sleep = patience.min(self.timeout().unwrap_or(patience));
+    fn work(&mut self, mut sleep: Duration) -> io::Result<()> {
         loop {
             match self.readiness.poll(&mut self.events, Some(std::mem::take(&mut sleep))) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -237,17 +264,25 @@ impl PolledProducer {
 
     fn report_results(&mut self, on_result: &mut OnResult<'_>) {
         while let Some(effect) = self.driven.results.pop_front() {
+            let mut unknown = Vec::new();
             let (mut result, tags) = match effect {
                 Effect::Delivered(delivered) => {
                     (Ok(Report::of_first(&delivered)), delivered.tokens)
                 }
-                Effect::Failed(failed) => (Err(failed.error), failed.tokens),
+                Effect::Failed(failed) => {
+                    unknown = self.pending_batches.on_failed(&failed);
+                    (Err(failed.error), failed.tokens)
+                }
+                Effect::OutcomeResolved { batch, resolution } => {
+                    self.pending_batches.take(batch).inspect(|batch| batch.resolve(&resolution));
+                    continue;
+                }
                 _ => continue,
             };
             self.records_queued -= tags.len() as u64;
 
-            for &tag in &tags {
-                on_result(tag, result.as_ref());
+            for (index, &tag) in tags.iter().enumerate() {
+                on_result(tag, unknown.get(index).map_or(result.as_ref(), Err));
                 if let Ok(Report { offset: Some(offset), .. }) = &mut result {
                     *offset = offset.advance(1);
                 }
@@ -262,15 +297,21 @@ type OnResult<'a> = dyn FnMut(u64, Result<&Report, &Error>) + 'a;
 impl Driven {
     /// Runs `act` on the engine, and carries out the resulting effects.
     fn step<R>(&mut self, act: impl FnOnce(&mut Links<'_, u64>) -> R) -> R {
-        let Self { engine, effects, sockets, clock, results } = self;
+        let Self { engine, effects, sockets, clock, results, prepared } = self;
         let mut links = Links { engine, effects, sockets, now: clock.now() };
         let returned = act(&mut links);
-        links.carry_out(|effect| {
-            if matches!(effect, Effect::Delivered(_) | Effect::Failed(_)) {
-                results.push_back(effect);
+        links.carry_out(|effect| match effect {
+            Effect::Delivered(_) | Effect::Failed(_) | Effect::OutcomeResolved { .. } => {
+                results.push_back(effect)
             }
+            Effect::Answered { answer, .. } => *prepared = Some(answer.map(drop)),
+            _ => {}
         });
         returned
+    }
+
+    fn next_timer(&self) -> Option<Duration> {
+        Some(Duration::from_nanos(self.engine.next_wake()?.since(self.clock.monotonic())))
     }
 
     fn on_ready(&mut self, event: &mio::event::Event, buffers: &mut Buffers) {
@@ -307,9 +348,6 @@ impl std::os::fd::AsRawFd for PolledProducer {
 
 impl Drop for PolledProducer {
     fn drop(&mut self) {
-        if self.records_queued == 0 {
-            return;
-        }
         let timeout = if std::thread::panicking() { Duration::ZERO } else { self.close_timeout };
         let mut failed_count = 0;
         let mut first_error = None;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use corelog_protocol::batch::Header;
 
-use crate::Durability;
 use crate::queue::Due;
+use crate::{Durability, Offset};
 
 /// A record to be sent. Borrows everything: the data is copied once, into the batch.
 ///
@@ -37,6 +37,8 @@ pub struct Record<'a> {
     pub due: Option<Due>,
     /// Maximum time from sending the record until its result is known. None means the client's delivery timeout.
     pub deadline: Option<Duration>,
+    /// The record is stored only if it gets this offset. None means any offset.
+    pub expected_offset: Option<Offset>,
 }
 
 impl<'a> Record<'a> {
@@ -54,6 +56,7 @@ impl<'a> Record<'a> {
             stages: false,
             due: None,
             deadline: None,
+            expected_offset: None,
         }
     }
 
@@ -116,7 +119,7 @@ impl<'a> Record<'a> {
     /// | --- | --- |
     /// | `Ok` | The record is stored, once. |
     /// | a [definite](crate::Error::is_definite) error | The record is not stored, and never will be. |
-    /// | any other error | The record was sent, but no reply arrived. It is stored at most once, perhaps later. |
+    /// | [`Error::OutcomeUnknown`](crate::Error::OutcomeUnknown) | The record was sent, but no reply arrived. The error has a [handle](crate::PendingRecord) for the final outcome. |
     ///
     /// A record that has not been sent by its deadline is never sent. The other records keep their order, and their own
     /// deadlines. A record with a deadline does not wait for the memory budget: it fails with
@@ -138,6 +141,35 @@ impl<'a> Record<'a> {
     #[must_use]
     pub const fn deadline(mut self, after: Duration) -> Self {
         self.deadline = Some(after);
+        self
+    }
+
+    /// Stores the record only if it gets this offset, that is, if the partition ends there. Of several writers that expect
+    /// the same offset, at most one succeeds. The others get [`Error::OffsetMismatch`](crate::Error::OffsetMismatch),
+    /// which is definite and names the partition's end.
+    ///
+    /// ```no_run
+    /// # use corelog::{Builder, Error, Offset, Record};
+    /// # let producer = Builder::from_env().connect()?.producer();
+    /// let event = Record::to("ledger").partition(0).value("withdraw 30").expect_offset(Offset(17));
+    /// match producer.send(&event)?.wait() {
+    ///     Ok(_) => println!("stored at offset 17"),
+    ///     Err(Error::OffsetMismatch { end, .. }) => println!("read up to offset {end}, and decide again"),
+    ///     Err(error) => return Err(error.into()),
+    /// }
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// - **Each record is checked on its own.** If another writer takes offset 17, a record that expects 18 still succeeds.
+    ///   So wait for a record's result before you send one that builds on it.
+    /// - **Offsets that have no record count too.** Transaction markers, aborted records and the offset jump of a restore
+    ///   all move the end. Take the next offset from a mismatch or from the end of a read, not from the last record.
+    /// - **The record needs** the level `quorum_durable`, and a partition or a key if the topic has several partitions.
+    ///   Otherwise, and in a transaction, it fails with [`Error::InvalidRecord`](crate::Error::InvalidRecord). A cluster
+    ///   below version 5 refuses it with `UpgradeRequired` or `Unsupported`.
+    #[must_use]
+    pub const fn expect_offset(mut self, offset: Offset) -> Self {
+        self.expected_offset = Some(offset);
         self
     }
 

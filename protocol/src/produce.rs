@@ -5,6 +5,7 @@
 //! [batch](crate::batch); a `ProduceAck` has no payload.
 
 use crate::batch::{BATCH_HEADER_BYTES, PRODUCER_EPOCH_MAX, SEQUENCE_MAX};
+use crate::checksum::crc32c;
 use crate::durability::Durability;
 use crate::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use crate::ids::{Epoch, NameTag, Offset, PartitionId};
@@ -32,6 +33,57 @@ pub struct Produce {
     pub former: Option<PreviousSequence>,
     /// The tag from the topic's description.
     pub name_tag: NameTag,
+}
+
+/// What a request asks the leader to do with its batch. Each intent has its own frame kind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Intent {
+    /// Append the batch.
+    Append,
+    /// Append the batch if its first record gets this offset. Otherwise fence it.
+    AppendAt(Offset),
+    /// Acknowledge the batch if it has arrived. The payload is only the batch's header.
+    Query,
+    /// Acknowledge the batch if it has arrived. Otherwise fence it, so that no copy of it can be appended later. The
+    /// payload is only the batch's header.
+    Fence {
+        /// Whether the batch was sent so long ago that the leader may have forgotten its producer.
+        is_old: bool,
+    },
+}
+
+impl Intent {
+    /// Length of the fields that follow the [`Produce`] in a `ProduceAt` or `ProduceFence` frame.
+    pub const EXTRA_BYTES: usize = 8;
+
+    /// Whether the payload is a whole batch, and not only its header.
+    #[inline]
+    #[must_use]
+    pub const fn has_records(self) -> bool {
+        matches!(self, Self::Append | Self::AppendAt(_))
+    }
+
+    /// Length of the frame for a batch of `batch_len` bytes.
+    #[inline]
+    #[must_use]
+    pub const fn frame_bytes(self, batch_len: usize) -> usize {
+        Produce::HEAD_BYTES
+            + match self {
+                Self::Append => batch_len,
+                Self::AppendAt(_) => Self::EXTRA_BYTES + batch_len,
+                Self::Query => BATCH_HEADER_BYTES,
+                Self::Fence { .. } => Self::EXTRA_BYTES + BATCH_HEADER_BYTES,
+            }
+    }
+}
+
+impl FrameKind {
+    /// Whether frames of this kind are decoded by [`Produce::decode_request`].
+    #[inline]
+    #[must_use]
+    pub const fn is_produce(self) -> bool {
+        matches!(self, Self::Produce | Self::ProduceQuery | Self::ProduceAt | Self::ProduceFence)
+    }
 }
 
 /// Producer epoch and sequence under which a batch may already be in the log.
@@ -102,28 +154,75 @@ impl Produce {
     /// Returns the header and control part of a frame with a batch of `batch_len` bytes.
     #[inline]
     pub fn encode_head(&self, correlation: u64, batch_len: usize) -> [u8; Self::HEAD_BYTES] {
-        self.head_of(FrameKind::Produce, correlation, batch_len)
-    }
-
-    /// Returns a whole `ProduceQuery` frame, which asks whether this batch has arrived.
-    pub fn encode_query(&self, correlation: u64, batch: &[u8]) -> Vec<u8> {
-        let header = batch.get(..BATCH_HEADER_BYTES).unwrap_or(batch);
-        [&self.head_of(FrameKind::ProduceQuery, correlation, header.len()), header].concat()
-    }
-
-    #[inline]
-    fn head_of(
-        &self,
-        kind: FrameKind,
-        correlation: u64,
-        payload_len: usize,
-    ) -> [u8; Self::HEAD_BYTES] {
         let control = self.encode();
-        let header = FrameHeader::new(kind, correlation, &control, payload_len);
+        let header = FrameHeader::new(FrameKind::Produce, correlation, &control, batch_len);
         let mut head = [0; Self::HEAD_BYTES];
         put(&mut head, 0, header.encode());
         put(&mut head, FRAME_HEADER_BYTES, control);
         head
+    }
+
+    /// Returns a whole frame with any intent. Unless the intent [has records](Intent::has_records), the frame contains
+    /// only the header of `batch`.
+    pub fn encode_request(&self, intent: Intent, correlation: u64, batch: &[u8]) -> Vec<u8> {
+        let payload = match intent.has_records() {
+            true => batch,
+            false => batch.get(..BATCH_HEADER_BYTES).unwrap_or(batch),
+        };
+        let (kind, extra) = match intent {
+            Intent::Append => (FrameKind::Produce, None),
+            Intent::Query => (FrameKind::ProduceQuery, None),
+            Intent::AppendAt(offset) => (FrameKind::ProduceAt, Some(offset.0)),
+            Intent::Fence { is_old } => (
+                FrameKind::ProduceFence,
+                Some(u64::from(is_old) << 32 | u64::from(crc32c(payload))),
+            ),
+        };
+
+        let mut control = self.encode().to_vec();
+        control.extend(extra.into_iter().flat_map(u64::to_le_bytes));
+        let header = FrameHeader::new(kind, correlation, &control, payload.len());
+        [&header.encode(), &control[..], payload].concat()
+    }
+
+    /// Reads the control part of a frame whose kind [is a produce request](FrameKind::is_produce).
+    #[inline]
+    pub fn decode_request(
+        kind: FrameKind,
+        control: &[u8],
+        payload: &[u8],
+    ) -> Result<(Self, Intent), MalformedError> {
+        match kind {
+            FrameKind::Produce => Ok((Self::decode(control)?, Intent::Append)),
+            FrameKind::ProduceQuery => Ok((Self::decode(control)?, Intent::Query)),
+            _ => Self::decode_with_extra(kind, control, payload),
+        }
+    }
+
+    #[inline(never)]
+    fn decode_with_extra(
+        kind: FrameKind,
+        control: &[u8],
+        payload: &[u8],
+    ) -> Result<(Self, Intent), MalformedError> {
+        let (control, extra) = control
+            .split_last_chunk::<{ Intent::EXTRA_BYTES }>()
+            .ok_or(MalformedError::new("produce: length of control"))?;
+        let produce = Self::decode(control)?;
+        if produce.durability != Durability::QuorumDurable {
+            return Err(MalformedError::new("produce: this request needs quorum_durable"));
+        }
+
+        // A batch's own checksum cannot be verified without its records. A damaged header would be fenced in place of
+        // the real one, so the request has a separate checksum for it.
+        let intent = match (kind, u32_at(extra, 4)) {
+            (FrameKind::ProduceAt, _) => Intent::AppendAt(Offset(u64_at(extra, 0))),
+            (FrameKind::ProduceFence, flags @ 0..=1) if u32_at(extra, 0) == crc32c(payload) => {
+                Intent::Fence { is_old: flags == 1 }
+            }
+            _ => return Err(MalformedError::new("produce fence: flags or checksum")),
+        };
+        Ok((produce, intent))
     }
 
     /// Reads a control part.
@@ -221,7 +320,7 @@ impl StageTimes {
     }
 }
 
-/// Acknowledgment of an appended batch.
+/// Acknowledgment of an appended batch, or of a fenced one: see [`Self::is_fenced`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProduceAck {
     /// Offset of the batch's first record.
@@ -249,6 +348,13 @@ impl ProduceAck {
 
     /// Length of the whole frame.
     pub const FRAME_BYTES: usize = FRAME_HEADER_BYTES + Self::CONTROL_BYTES;
+
+    /// True if a quorum has committed a fence instead of the batch, so that the batch is not stored and never will be.
+    /// `base_offset` is then the end offset that the partition had at the fence.
+    #[must_use]
+    pub const fn is_fenced(&self) -> bool {
+        self.record_count == 0
+    }
 
     /// Returns the encoded control part.
     #[inline]

@@ -46,6 +46,8 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("records_in", "produced_records_total", "Records appended as leader."),
     ("batch_bytes_in", "produced_bytes_total", "Bytes of batches appended as leader."),
     ("batches_duplicate", "duplicate_batches_total", "Retries that were recognized, and not stored again."),
+    ("batches_fenced", "fenced_batches_total", "Batches with an unknown outcome that were resolved as never stored."),
+    ("batches_offset_mismatch", "offset_mismatches_total", "Conditional appends that did not get their expected offset."),
     ("batches_unknown_producer", "unknown_producer_batches_total", "Batches of Kafka clients that \
         were stored although their producer was forgotten. Each may be a duplicate."),
     ("batches_invalid", "invalid_batches_total", "Batches that failed validation."),

@@ -1,5 +1,6 @@
 //! Tests with real brokers: processes, sockets and files.
 
+mod applications;
 mod backends;
 mod bad_input;
 mod bucket;

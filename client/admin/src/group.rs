@@ -66,7 +66,8 @@ results! {
         kind: &'static str = if is_kafka { "kafka" } else { "native" },
     }
 
-    /// A record at which the group is stuck: several members in a row were removed from the group at this record.
+    /// A record at which the group is stuck: several members in a row were removed there or, if `removals` is 0, its
+    /// member does not finish it.
     struct Standstill(at: GroupStandstill) {
         topic: String = at.topic,
         partition: u32 = at.index,

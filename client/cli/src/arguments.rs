@@ -382,6 +382,14 @@ pub struct Produce {
     /// Target p99 latency, as in 5ms. A missed target is reported on stderr.
     #[arg(long, value_name = "TIME", value_parser = objective)]
     pub objective: Option<Duration>,
+    /// Store the first line only if it gets this offset, the second only if it gets the next one, and so on. Stops at the
+    /// first line that does not, with exit code 11 and the partition's end. Needs --partition or --key if the topic has
+    /// several partitions.
+    #[arg(long, value_name = "OFFSET", conflicts_with_all = ["keep_partition", "key_separator", "durability"])]
+    pub expect_offset: Option<u64>,
+    /// If a line gets no answer within --timeout, wait up to this much longer to find out whether it was stored.
+    #[arg(long, value_name = "TIME", value_parser = span)]
+    pub resolve: Option<Duration>,
     /// Print the partition and offset of each line.
     #[arg(long)]
     pub acks: bool,

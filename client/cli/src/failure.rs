@@ -44,7 +44,8 @@ Exit codes:
   7  the outcome of a change or record is unknown
   8  the position is not in the partition, or its data is corrupt
   9  `cluster status`: the cluster is degraded
- 10  `cluster status`: the cluster is in a critical state";
+ 10  `cluster status`: the cluster is in a critical state
+ 11  `produce --expect-offset`: the partition ends at another offset";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
@@ -58,6 +59,7 @@ pub enum Exit {
     Unreadable = 8,
     Degraded = 9,
     Critical = 10,
+    OffsetMismatch = 11,
 }
 
 impl From<Exit> for ExitCode {
@@ -241,6 +243,10 @@ fn exit_of(error: &Error) -> Exit {
 /// Returns the advice for an error. Covers only advice that is the same for every command.
 fn fix_of(error: &Error) -> Option<&'static str> {
     Some(match error {
+        Error::OutcomeUnknown(pending) => return fix_of(pending.cause()),
+        Error::OffsetMismatch { .. } => {
+            "read the partition up to its end, and then expect that offset"
+        }
         Error::FailedPrecondition(_) | Error::NoPlan(_) if exit_of(error) == Exit::NotFound => {
             "see brokers and lanes with `corelog cluster status --all`"
         }

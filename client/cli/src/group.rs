@@ -93,8 +93,12 @@ fn description_text(description: &GroupDescription) -> String {
     }
     if let Some(Standstill { topic, partition, offset, removals, reason }) = &description.standstill
     {
+        let what = match removals {
+            0 => "commits are held back".to_owned(),
+            _ => format!("{removals} members were removed"),
+        };
         text.push(format!(
-            "{removals} members were removed at offset {offset} of topic {topic}, partition {partition}: {reason}"
+            "{what} at offset {offset} of topic {topic}, partition {partition}: {reason}"
         ));
     }
     if let Some(LostRecords { topic, partition, records }) = &description.loss {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog::{Builder, Error, Header, ObjectiveState, Record};
+use corelog::{Builder, Error, Header, ObjectiveState, Offset, Record};
 use corelog_admin::units::{count, counted};
 use indicatif::{ProgressBar, ProgressStyle};
 use input::{Input, split};
@@ -33,9 +33,25 @@ pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<
         let topic = command.topic.as_str().into();
         return Err(of_topic(&command.topic)(Error::UnknownPartition { topic, partition }));
     }
+    if command.expect_offset.is_some() && partitions > 1 && command.partition.is_none() {
+        let is_one_key = command.key.is_some() && command.format != Format::Json;
+        if !is_one_key {
+            let what = format!(
+                "topic {} has {partitions} partitions, each with its own offsets",
+                command.topic
+            );
+            return Err(Failure::new(Exit::Input, what).fix("choose one with --partition"));
+        }
+    }
+
     let results = Arc::new(SendResults::default());
-    let reports = Arc::clone(&results);
-    let producer = client.producer().on_delivery(move |line, outcome| reports.note(line, outcome));
+    let (reports, resolves) = (Arc::clone(&results), command.resolve.is_some());
+    let producer = client.producer().on_delivery(move |line, outcome| match outcome {
+        Err(Error::OutcomeUnknown(pending)) if resolves => {
+            reports.note_when_resolved(line, pending)
+        }
+        _ => reports.note(line, outcome),
+    });
     let mut progress = Progress::new(&input);
     // The process that writes the lines may wait for each acknowledgment before it writes the next one, so one thread
     // reads while the current thread prints.
@@ -50,7 +66,12 @@ pub fn run(context: &Context, output: &mut Output, command: &Produce) -> Result<
         let state = results.wait();
         progress.show(&state);
         let is_over = state.is_over();
+        let resolving_for = state.resolving_since.map(|since| since.elapsed());
         drop(state);
+        if resolving_for.zip(command.resolve).is_some_and(|(waited, limit)| waited > limit) {
+            // Closing gives every remaining line its result.
+            _ = client.clone().close_within(Duration::ZERO);
+        }
         let acks = results.take_acks();
         written = written.and_then(|()| print_acks(command, output, acks));
         if is_over {
@@ -96,6 +117,7 @@ fn send_lines(
         .map(|(name, value)| Header { name, value: Some(value.as_bytes()) })
         .collect();
     let mut line = Vec::new();
+    let mut expected_offset = command.expect_offset.map(Offset);
     for number in 1.. {
         if !input.read_line(&mut line, number)? {
             break;
@@ -122,6 +144,12 @@ fn send_lines(
             record.key = key.filter(is_present).or(command.key.as_ref().map(|key| &key.0[..]));
             record.value = Some(value).filter(is_present);
         }
+        if let Some(offset) = &mut expected_offset {
+            // If another writer takes a line's offset, the next line must not be stored after that writer's record.
+            results.wait_until_idle();
+            record.expected_offset = Some(*offset);
+            *offset = Offset(offset.0.saturating_add(1));
+        }
         if !results.begin(number, input.bytes_read) {
             break;
         }
@@ -136,9 +164,17 @@ fn send_lines(
 fn not_stored(command: &Produce, state: &State, line: u64, error: &Error) -> Failure {
     let mut failure = of_topic(&command.topic)(error.clone());
     let (exit, outcome) = match state.outcome_unknown {
+        false if matches!(error, Error::OffsetMismatch { .. }) => {
+            (Exit::OffsetMismatch, "not stored")
+        }
         false => (Exit::NotStored, "not stored"),
         true => (Exit::Unknown, "possibly not stored"),
     };
+    if state.outcome_unknown {
+        let advice = "look for the line with `corelog consume` before you send it again; next time, `--resolve` can wait \
+            for its final outcome";
+        failure = failure.fix(advice);
+    }
     failure.exit = exit;
     failure.what = format!(
         "{} of {} records are {outcome}; the first is line {line}: {}; any lines after line {} were not sent",
@@ -180,9 +216,13 @@ fn print_summary(command: &Produce, output: &mut Output, state: &State) -> Resul
             })
         };
         let places: Vec<Value> = state.places.iter().map(place).collect();
-        return output.json(&json!({
+        let mut summary = json!({
             "topic": topic, "records": state.stored, "failed": state.failed, "partitions": places,
-        }));
+        });
+        if let Some((_, Error::OffsetMismatch { end, .. })) = &state.first_failure {
+            summary["end_offset"] = end.0.into();
+        }
+        return output.json(&summary);
     }
     let level = match command.durability.is_acknowledged() {
         true => format!("stored, {}", command.durability),

@@ -26,6 +26,7 @@
 //!     flight, the batch is sent to the shard that leads the partition. A shard is one core of a broker.
 //!  3. `outcomes.rs` turns the reply, the refusal or the lost connection into a retry, or into exactly one
 //!     [`Effect::Delivered`] or [`Effect::Failed`].
+//!  4. If the outcome is unknown, `resolution.rs` asks the leader, and [`Effect::OutcomeResolved`] follows.
 //!
 //! # Who owns what
 //!
@@ -78,7 +79,7 @@ pub use step::admin::{AdminReply, AdminRequest, PartitionOffsets};
 pub use step::config::{Config, ConsumerConfig, Isolation, OutOfRange, Position, ProducerConfig};
 pub use step::counters::Counters;
 pub use step::credentials::{Credentials, Session, TokenSource};
-pub use step::event::{Accepted, Delivered, Effect, Effects, Event, Failed, Outgoing};
+pub use step::event::{Accepted, Delivered, Effect, Effects, Event, Failed, Outgoing, Unresolved};
 pub use step::ids::{AssignmentId, ConsumerId, FlushId, LinkId, RequestId};
 pub use step::latencies::Latencies;
 pub use step::metrics::{Connection, ConnectionState, Metrics};
@@ -148,7 +149,7 @@ impl<T> Engine<T> {
         if self.is_closed {
             return;
         }
-        self.context.now = now.monotonic;
+        (self.context.now, self.producer.wall) = (now.monotonic, now.wall);
         match event {
             Event::Connected { link } => self.on_connected(link, effects),
             Event::Received { link, bytes } => self.on_received(link, bytes, effects),
@@ -403,8 +404,13 @@ impl<T> Engine<T> {
     /// The counters, the producer's queue depth, and the producer's latencies.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
+        let counters = *self.counters();
+        let resolved = counters.records_resolved_stored
+            + counters.records_resolved_never_stored
+            + counters.records_indeterminate;
         Metrics {
-            counters: *self.counters(),
+            counters,
+            records_unresolved: counters.records_unknown - resolved,
             records_queued: self.records_in_flight(),
             bytes_queued: self.memory_used(),
             latency: self.producer.latencies.clone(),

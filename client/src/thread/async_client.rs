@@ -16,8 +16,8 @@ use crate::{Error, Record, Report};
 
 /// A [`Client`] whose calls return futures. Cheap to clone.
 ///
-/// Dropping the client or its handles never blocks: in-flight records get 3 s to finish in the background. The process
-/// may exit before they finish, so await [`close`](Self::close) before `main` returns.
+/// Dropping the client or its handles never blocks: in-flight records get the close timeout to finish in the background.
+/// The process may exit before they finish, so await [`close`](Self::close) before `main` returns.
 ///
 /// ```no_run
 /// # use corelog::{Client, Record};
@@ -136,6 +136,14 @@ impl AsyncProducer {
         Self { producer: Producer::new(Arc::clone(inner)) }
     }
 
+    /// Like [`Producer::prepare`].
+    ///
+    /// # Errors
+    /// As for [`Producer::prepare`].
+    pub async fn prepare(&self, topic: &str) -> Result<(), Error> {
+        self.producer.prepare_async(topic).await
+    }
+
     /// Waits for space in the memory budget, then sends the record. Await the [`Delivery`] for its acknowledgment. If
     /// the call is canceled, nothing was sent.
     ///
@@ -224,7 +232,8 @@ impl AsyncProducer {
     /// # Errors
     /// As for [`Producer::close_within`].
     pub async fn close(mut self) -> Result<(), Error> {
-        self.producer.close_async(self.producer.inner.close_timeout).await
+        let closing = self.producer.inner.shutdown.begin_close();
+        self.producer.close_async(closing.time_left()).await
     }
 
     /// Like [`Producer::close_within`].

@@ -12,23 +12,23 @@ use crate::engine::AdminReply;
 use crate::error::report_at_drop;
 
 /// Time allowed for running the callbacks of the records that fail when closing ends.
-const LAST_CALLBACKS_MAX: Duration = Duration::from_secs(2);
+const LAST_CALLBACKS_MAX: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Like [`close_within`](Self::close_within), but uses the [close timeout](super::Builder::close_timeout), which
-    /// defaults to 3 s.
+    /// Like [`close_within`](Self::close_within), but uses what is left of the
+    /// [close timeout](super::Builder::close_timeout), which defaults to 7 s.
     ///
     /// # Errors
     /// As for [`close_within`](Self::close_within).
     pub fn close(self) -> Result<(), Error> {
-        self.inner.shared.close(self.inner.close_timeout)
+        self.inner.shared.close(self.inner.shutdown.begin_close().time_left())
     }
 
     /// Closes the client, including all its clones and handles, within the given timeout.
     ///
     /// In-flight records are delivered, group members commit their finished records and leave, and workers finish
     /// sending their job acknowledgments. Any records still pending at the timeout fail. Later calls return
-    /// [`Error::Closed`], and streams end. Slow delivery callbacks may add 2 s.
+    /// [`Error::Closed`], and streams end. Slow delivery callbacks may add 1 s.
     ///
     /// # Errors
     /// - [`Error::RecordsFailed`] with the failures that no handle, callback or flush has returned.
@@ -45,8 +45,8 @@ impl AsyncClient {
     /// # Errors
     /// As for [`Client::close_within`].
     pub async fn close(self) -> Result<(), Error> {
-        let timeout = self.client.inner.close_timeout;
-        self.close_within(timeout).await
+        let closing = self.client.inner.shutdown.begin_close();
+        self.close_within(closing.time_left()).await
     }
 
     /// Like [`Client::close_within`].
@@ -107,8 +107,7 @@ impl Shared {
             outcome = outcome.and(answer.map(drop));
         }
 
-        self.lock().is_stopping = true;
-        self.wake();
+        self.stop_now();
         if !self.is_io_thread() {
             // Allow extra time for the last callbacks. The wait can only time out if a callback blocks the IO thread.
             let until = until.map(|until| until.max(Instant::now() + LAST_CALLBACKS_MAX));
@@ -117,6 +116,12 @@ impl Shared {
             self.stopped.set(());
         }
         outcome
+    }
+
+    /// Tells the IO thread to close the client, which fails everything that is still in progress.
+    pub(super) fn stop_now(&self) {
+        self.lock().is_stopping = true;
+        self.wake();
     }
 
     /// Makes all group members leave and all workers drain. Returns a completion signal for each.
@@ -159,7 +164,7 @@ impl Shared {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        let timeout = self.close_timeout;
+        let timeout = self.shutdown.begin_close().time_left();
         if !*self.is_async.get_mut() && !self.shared.is_io_thread() {
             // If a member fails to commit, the only consequence is that records are processed again.
             _ = self.shared.stop(timeout);

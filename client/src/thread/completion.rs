@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use super::Inner;
 use super::delivery::Token;
+use super::shutdown::Closing;
 use super::signal::Signal;
 use super::worker::with_worker;
 use crate::Error;
@@ -20,6 +21,8 @@ pub struct Completion {
     /// The worker in which this ack is lingering, if any. The first poll of this future makes the worker send the ack
     /// immediately.
     lingers_in: Option<ConsumerId>,
+    /// Set if the request closes a member or worker within the client's close timeout.
+    closing: Option<Closing>,
 }
 
 impl Completion {
@@ -36,11 +39,15 @@ impl Completion {
             None => answer.set(Err(Error::Closed)),
         }
         step.finish();
-        Self { inner: Arc::clone(inner), answer, lingers_in: None }
+        Self { inner: Arc::clone(inner), answer, lingers_in: None, closing: None }
     }
 
     pub(super) fn lingering_in(self, worker: ConsumerId) -> Self {
         Self { lingers_in: Some(worker), ..self }
+    }
+
+    pub(super) fn part_of(self, closing: Closing) -> Self {
+        Self { closing: Some(closing), ..self }
     }
 
     pub(super) async fn answer(self) -> Result<AdminReply, Error> {
@@ -68,6 +75,7 @@ impl Future for Completion {
         if let Some(id) = self.lingers_in.take().filter(|_| answer.is_pending()) {
             with_worker(&self.inner, id, |worker| worker.flush());
         }
+        self.closing.take_if(|_| answer.is_ready());
         answer
     }
 }

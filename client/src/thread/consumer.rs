@@ -75,7 +75,10 @@ impl ConsumeError {
 
 impl fmt::Display for ConsumeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} partition {}: {}", self.topic, self.partition, self.error)
+        match self.topic.is_empty() {
+            true => self.error.fmt(f),
+            false => write!(f, "{} partition {}: {}", self.topic, self.partition, self.error),
+        }
     }
 }
 
@@ -321,6 +324,9 @@ impl Consumer {
     }
 
     fn take(&self) -> Option<Result<FetchedBatch, ConsumeError>> {
+        if self.inner.shutdown.has_begun() {
+            return Some(Err(ConsumeError::closed()));
+        }
         let fetched = loop {
             let taken = self.step(|Step { core, now, .. }| {
                 let core = &mut **core;
@@ -363,7 +369,7 @@ pub struct Records<C = Consumer> {
 impl<C> Records<C> {
     /// Ends the iteration when no record has arrived for this long, provided that the brokers could have sent one. If a
     /// partition remains unreachable for the client's delivery timeout, [`Error::Unreachable`] is returned as an item.
-    /// Without this setting the iterator ends only when the client is closed.
+    /// Without this setting the iterator ends only when the client shuts down.
     #[must_use]
     pub fn until_idle(self, patience: Duration) -> Self {
         Self { patience: Some(patience), ..self }

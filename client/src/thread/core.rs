@@ -9,7 +9,7 @@
 //! | complete handles and futures | the thread that ran the step, after it has released the lock |
 //! | read the sockets, and decrypt | the IO thread, or one blocked caller that has borrowed them; outside the lock |
 //! | fire timers, and start name lookups | the IO thread |
-//! | run delivery callbacks and the objective's callback | the IO thread, outside the lock |
+//! | run the application's callbacks | the IO thread, outside the lock |
 //! | block for a result | callers, outside the lock |
 //!
 //! # A step
@@ -312,6 +312,12 @@ impl Core {
             Effect::Resolve { name } => lookups.push(name),
             effect => notifications.add(effect),
         });
+    }
+
+    /// Makes every consumer, member and worker that waits for records check whether it should stop.
+    pub(super) fn wake_consumers(&mut self) {
+        let consumers = self.notifications.consumers.keys();
+        self.effects.extend(consumers.map(|&consumer| Effect::Readable { consumer }));
     }
 
     fn track_memory(&mut self) {

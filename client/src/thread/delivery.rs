@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use super::cell::{BatchResult, Cell};
 use super::deliveries::Results;
 use super::failures::Failures;
-use crate::engine::{Delivered, Failed, ObjectiveReport};
-use crate::{Durability, Error, Leader, Offset, StageTimes};
+use crate::engine::{Connection, Delivered, Failed, ObjectiveReport};
+use crate::resolution::PendingBatch;
+use crate::{Durability, Error, Leader, Offset, Resolution, StageTimes};
 
 /// Report of a delivered record.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -44,8 +45,8 @@ pub struct Report {
 /// let delivery = client.producer().send(&Record::to("orders").value("3 apples"))?;
 /// match delivery.await {
 ///     Ok(report) => println!("stored at offset {:?}", report.offset),
-///     Err(error) if error.is_definite() => println!("not stored: {error}"),
-///     Err(error) => println!("outcome unknown: {error}"),
+///     Err(corelog::Error::OutcomeUnknown(pending)) => println!("in the end: {:?}", pending.await),
+///     Err(error) => println!("not stored: {error}"),
 /// }
 /// # Ok(())
 /// # }
@@ -142,15 +143,25 @@ impl Token {
 #[derive(Debug)]
 pub(super) enum Outcome {
     Delivered(Delivered<Token>),
-    Failed(Failed<Token>),
-    Objective(ObjectiveReport, Listener),
+    /// If the outcome is unknown, the list has a separate error for each record.
+    Failed(Failed<Token>, Vec<Error>),
+    Resolved(Arc<PendingBatch>, Resolution),
+    Objective(ObjectiveReport, Listener<ObjectiveReport>),
+    Connection(Connection, Listener<Connection>),
 }
 
-/// Callback for when the latency objective is missed or met again.
+/// One of the application's callbacks for events of the whole client.
 #[derive(Clone)]
-pub(super) struct Listener(pub Arc<dyn Fn(&ObjectiveReport) + Send + Sync>);
+pub(super) struct Listener<E>(pub Arc<dyn Fn(&E) + Send + Sync>);
 
-impl std::fmt::Debug for Listener {
+/// The callbacks that were set on the builder.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Listeners {
+    pub objective: Option<Listener<ObjectiveReport>>,
+    pub connection: Option<Listener<Connection>>,
+}
+
+impl<E> std::fmt::Debug for Listener<E> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Listener")
     }
@@ -165,7 +176,7 @@ impl std::fmt::Debug for Token {
 /// Catches a panic in a callback, so that the other reports are still delivered.
 fn guarded(call: impl FnOnce()) {
     if std::panic::catch_unwind(std::panic::AssertUnwindSafe(call)).is_err() {
-        tracing::error!("a delivery callback panicked");
+        tracing::error!("a callback panicked");
     }
 }
 
@@ -173,8 +184,8 @@ impl Outcome {
     pub(super) fn has_callback(&self) -> bool {
         match self {
             Self::Delivered(delivered) => delivered.tokens.iter().any(Token::is_callback),
-            Self::Failed(failed) => failed.tokens.iter().any(Token::is_callback),
-            Self::Objective(..) => true,
+            Self::Failed(failed, _) => failed.tokens.iter().any(Token::is_callback),
+            Self::Resolved(..) | Self::Objective(..) | Self::Connection(..) => true,
         }
     }
 
@@ -183,6 +194,14 @@ impl Outcome {
         match self {
             Self::Objective(report, Listener(call)) => {
                 guarded(|| call(&report));
+                Vec::new()
+            }
+            Self::Connection(connection, Listener(call)) => {
+                guarded(|| call(&connection));
+                Vec::new()
+            }
+            Self::Resolved(batch, resolution) => {
+                batch.resolve(&resolution);
                 Vec::new()
             }
             Self::Delivered(delivered) => {
@@ -204,7 +223,7 @@ impl Outcome {
                 }
                 tokens
             }
-            Self::Failed(Failed { mut tokens, error, topic, .. }) => {
+            Self::Failed(Failed { mut tokens, error, topic, .. }, unknown) => {
                 // If nobody waits for these records, warn now, because the next flush may be hours away. Outages are
                 // logged separately.
                 let is_forgotten = tokens.iter().any(|token| matches!(token, Token::Unreported));
@@ -217,12 +236,16 @@ impl Outcome {
                 }
 
                 let shared = Arc::new(Err(failure.clone()));
-                for token in tokens.drain(..) {
+                for (index, token) in tokens.drain(..).enumerate() {
+                    let own = unknown.get(index);
+                    let error = own.unwrap_or(&error);
+                    let result = || Err(failure.with_error(error.clone()));
                     match token {
                         Token::Unreported => {}
-                        Token::Handle(cell) => cell.complete(&shared, 0),
-                        Token::OneOf(results, at) => results.complete(at, Err(failure.clone())),
-                        Token::Callback(callback, tag) => guarded(|| callback(tag, Err(&error))),
+                        Token::Handle(cell) if own.is_none() => cell.complete(&shared, 0),
+                        Token::Handle(cell) => cell.complete(&Arc::new(result()), 0),
+                        Token::OneOf(results, at) => results.complete(at, result()),
+                        Token::Callback(callback, tag) => guarded(|| callback(tag, Err(error))),
                     }
                 }
                 tokens

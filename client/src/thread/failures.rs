@@ -85,6 +85,11 @@ impl Failures {
 }
 
 impl Failure {
+    /// The same failure, with the error of one particular record.
+    pub(super) fn with_error(&self, error: Error) -> Self {
+        Self { error, ..self.clone() }
+    }
+
     /// Returns one record's error to the application. Later flushes do not count that record, unless an earlier flush
     /// has already counted it.
     pub(super) fn receive(self) -> Error {

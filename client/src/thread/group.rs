@@ -65,8 +65,8 @@ pub struct Membership {
 impl Client {
     /// Joins a consumer group. Returns immediately: partitions are assigned in the background.
     ///
-    /// Dropping the last handle of a blocking client waits up to 3 s to commit and leave the group. Async programs use
-    /// [`AsyncClient::join`](super::AsyncClient::join), whose handles never wait.
+    /// Dropping the last handle of a blocking client waits up to the close timeout to commit and leave the group.
+    /// Async programs use [`AsyncClient::join`](super::AsyncClient::join), whose handles never wait.
     ///
     /// # Errors
     /// [`Error::InvalidArgument`] if a name or the subscription is out of bounds.
@@ -149,16 +149,16 @@ impl GroupConsumer {
         waited.map_err(|error| self.error(error))?.transpose()
     }
 
-    /// An iterator that blocks for each record. It ends only when the client is closed.
+    /// An iterator that blocks for each record. It ends only when the client shuts down.
     pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<GroupRecord, GroupError>> {
         std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose().and_then(unless_closed))
     }
 
-    /// Like [`close_within`](Self::close_within), but uses the [close timeout](crate::Builder::close_timeout), which
-    /// defaults to 3 s.
+    /// Like [`close_within`](Self::close_within), but uses what is left of the
+    /// [close timeout](crate::Builder::close_timeout), which defaults to 7 s.
     pub fn close(self) -> Completion {
-        let timeout = self.inner.close_timeout;
-        self.close_within(timeout)
+        let closing = self.inner.shutdown.begin_close();
+        self.close_within(closing.time_left()).part_of(closing)
     }
 
     /// Makes the last automatic commit and leaves the group, without calling the rebalance callback. If closing takes
@@ -175,6 +175,10 @@ impl GroupConsumer {
         next: Next<D>,
     ) -> Poll<Result<Received<D>, GroupError>> {
         loop {
+            if self.inner.shutdown.has_begun() {
+                self.act(|member| member.finish_event());
+                return Poll::Ready(Err(self.error(Error::Closed)));
+            }
             match self.act(|member| Some(next(member)?.map(|content| (content, member.hold())))) {
                 Some(Some(GroupEvent::Data((content, hold)))) => {
                     return Poll::Ready(Ok(Received::new(content, hold, &self.membership)));
@@ -296,7 +300,7 @@ impl std::ops::Deref for GroupConsumer {
     }
 }
 
-/// A stream of records, which ends only when the client is closed. Any stream adapter is normally safe, even one that
+/// A stream of records, which ends only when the client shuts down. Any stream adapter is normally safe, even one that
 /// reads ahead. However, transactions and `assume_done_on_next_recv` commit records without waiting for `done`, so use
 /// a plain loop with those.
 impl futures_core::Stream for GroupConsumer {
@@ -310,7 +314,7 @@ impl futures_core::Stream for GroupConsumer {
 impl Drop for Membership {
     fn drop(&mut self) {
         if !*self.has_left.get_mut() {
-            self.leave(self.inner.close_timeout);
+            self.leave(self.inner.shutdown.begin_close().time_left());
         }
     }
 }

@@ -9,7 +9,7 @@ use super::core::Shared;
 use super::delivery::Token;
 use super::notifications::{Answer, PendingNotifications};
 use super::signal::Signal;
-use crate::engine::{Effect, Event};
+use crate::engine::Event;
 
 /// State of the IO thread. Dropping it closes the client, even during a panic, and wakes every waiting thread.
 pub(super) struct IoThread {
@@ -41,7 +41,10 @@ impl IoThread {
             used: Vec::new(),
             _stopped: SetOnDrop(Arc::clone(&shared.stopped)),
         };
-        std::thread::Builder::new().name("corelog-io".into()).spawn(move || thread.run()).map(drop)
+        let started =
+            std::thread::Builder::new().name("corelog-io".into()).spawn(move || thread.run())?;
+        shared.lock().notifications.pending_batches.resolver = Some(started.thread().id());
+        Ok(())
     }
 
     fn run(mut self) {
@@ -141,8 +144,7 @@ impl Drop for IoThread {
         let (now, core) = (step.now, &mut *step.core);
         core.is_stopping = true;
         core.engine.close(now, &mut core.effects);
-        let consumers = core.notifications.consumers.keys();
-        core.effects.extend(consumers.map(|&consumer| Effect::Readable { consumer }));
+        core.wake_consumers();
         step.collect_results(&mut self.pending);
         drop(step);
         self.deliver();

@@ -29,6 +29,7 @@ mod read_to_end;
 mod received;
 mod redrive;
 mod runner;
+mod shutdown;
 mod signal;
 mod standby;
 mod stream;
@@ -50,8 +51,8 @@ pub use async_client::{AsyncClient, AsyncProducer};
 pub use completion::Completion;
 pub use consumer::{ConsumeError, Consumer, Records};
 pub use deliveries::{Deliveries, SendAllError};
-use delivery::Listener;
 pub use delivery::{Delivery, Report};
+use delivery::{Listener, Listeners};
 pub use group::{GroupConsumer, Membership};
 pub use group_admin::{PartitionLag, Reset, ResetTo};
 pub use group_ranking::{Lag, RankedGroup};
@@ -61,6 +62,7 @@ pub use read_to_end::ReadToEnd;
 pub use received::{GroupBatch, GroupRecord, Received};
 pub use redrive::{DeadLetters, Redriven};
 pub use runner::{JobResult, JobRunner};
+use shutdown::Shutdown;
 pub use stream::Batches;
 pub use worker::{Job, QueueWorker};
 
@@ -69,7 +71,10 @@ use crate::engine::{
     Config, Connection, ConsumerConfig, Counters, Engine, Metrics, ObjectiveReport,
 };
 use crate::net::security::Security;
-use crate::{Compression, Durability, Error, Partitioner, PolledProducer, Profile, Session};
+use crate::partition::CustomPartitioner;
+use crate::{
+    Compression, Durability, Error, Partitioner, PolledProducer, Profile, Record, Session,
+};
 
 /// A client for one cluster. Cheap to clone. Shut it down with [`close`](Self::close), which returns the failures that
 /// the application has not received. Dropping the last clone or handle also closes the client, but then the failures
@@ -96,7 +101,7 @@ pub struct Client {
 struct Inner {
     shared: Arc<Shared>,
     delivery_max: Duration,
-    close_timeout: Duration,
+    shutdown: Shutdown,
     /// Whether the client may be dropped on an async runtime, in which case another thread waits for the shutdown.
     is_async: AtomicBool,
     /// Reference time for transaction deadlines.
@@ -123,7 +128,7 @@ pub struct Builder {
     config: Config,
     connect_timeout: Duration,
     close_timeout: Duration,
-    listener: Option<Listener>,
+    listeners: Listeners,
     /// An error means that the profile named in the environment could not be loaded. `connect` reports it.
     profile: Result<Profile, String>,
 }
@@ -136,8 +141,8 @@ impl Client {
         Builder {
             config,
             connect_timeout: Duration::from_millis(1_800),
-            close_timeout: Duration::from_secs(3),
-            listener: None,
+            close_timeout: Duration::from_secs(7),
+            listeners: Listeners::default(),
             profile: Ok(Profile::default()),
         }
     }
@@ -296,7 +301,16 @@ impl Builder {
         mut self,
         callback: impl Fn(&ObjectiveReport) + Send + Sync + 'static,
     ) -> Self {
-        self.listener = Some(Listener(Arc::new(callback)));
+        self.listeners.objective = Some(Listener(Arc::new(callback)));
+        self
+    }
+
+    /// Sets a callback that is called whenever a [connection](Client::connections) changes its state. It runs on the
+    /// client's IO thread, so it must be quick.
+    #[must_use]
+    pub fn on_connection(mut self, callback: impl Fn(&Connection) + Send + Sync + 'static) -> Self {
+        self.config.reports_connections = true;
+        self.listeners.connection = Some(Listener(Arc::new(callback)));
         self
     }
 
@@ -322,6 +336,32 @@ impl Builder {
         self
     }
 
+    /// Chooses the partition of each record that does not name one, also in transactions. The function gets the record's
+    /// topic, key, value, headers and timestamp, and the topic's number of partitions. If it returns `None`, the client
+    /// chooses as usual, by key or with its [partitioner](Self::partitioner).
+    ///
+    /// ```no_run
+    /// // Partition 0 is reserved for one large customer.
+    /// let client = corelog::Builder::from_env()
+    ///     .partition_with(|record, partitions| match record.key? {
+    ///         key if key != b"acme" && partitions > 1 => Some(1 + corelog::partition_of_key(key, partitions - 1)),
+    ///         _ => Some(0),
+    ///     })
+    ///     .connect()?;
+    /// # Ok::<(), std::io::Error>(())
+    /// ```
+    ///
+    /// The function runs under the client's lock, so it must be quick and must not use the client. If it panics or returns
+    /// a partition that does not exist, the record fails.
+    #[must_use]
+    pub fn partition_with(
+        mut self,
+        choose: impl Fn(&Record<'_>, u32) -> Option<u32> + Send + Sync + 'static,
+    ) -> Self {
+        self.config.producer.custom_partitioner = Some(CustomPartitioner(Arc::new(choose)));
+        self
+    }
+
     /// Rack or zone of the client. The client's consumers fetch from replicas in the same rack, which saves traffic
     /// between racks. [`ConsumerConfig::rack`] overrides this setting. Default none.
     #[must_use]
@@ -337,8 +377,8 @@ impl Builder {
         self
     }
 
-    /// Maximum time to wait in `close`, or when the last handle is dropped. The default of 3 s outlasts a failover, and
-    /// lets three handles close one after another within Docker's 10 s grace period.
+    /// The time for a whole shutdown: from [`Client::begin_shutdown`], or else from the first of the `close` calls that
+    /// follow each other. The default of 7 s outlasts a failover, and fits Docker's 10 s grace period.
     #[must_use]
     pub fn close_timeout(mut self, timeout: Duration) -> Self {
         self.close_timeout = timeout;
@@ -403,12 +443,13 @@ impl Builder {
     ///
     /// # Errors
     /// As for [`connect_lazy`](Self::connect_lazy). `NotFound` if none of the host names can be resolved.
-    /// `InvalidInput` with [`on_objective`](Self::on_objective), whose callback needs the IO thread.
+    /// `InvalidInput` with [`on_objective`](Self::on_objective) or [`on_connection`](Self::on_connection), whose callbacks
+    /// need the IO thread.
     pub fn polled(self) -> Result<PolledProducer, IoError> {
-        if self.listener.is_some() {
+        if self.listeners.objective.is_some() || self.listeners.connection.is_some() {
             return Err(IoError::new(
                 ErrorKind::InvalidInput,
-                "a polled producer has no `on_objective`: read its metrics",
+                "a polled producer has no `on_objective` or `on_connection`: read its metrics and connections",
             ));
         }
         let (builder, security) = self.prepare()?;
@@ -449,12 +490,12 @@ impl Builder {
         security: Security,
         first: Option<(String, SocketAddr)>,
     ) -> Result<Client, IoError> {
-        let Self { config, listener, close_timeout, .. } = self;
+        let Self { config, listeners, close_timeout, .. } = self;
         let delivery_max = Duration::from_nanos(config.producer.delivery_nanos_max);
         let poller = poller::Poller::new()?;
         let engine = Engine::new(config, crate::seed::fresh());
         let shared = Arc::new(Shared::new(engine, poller, security));
-        shared.lock().notifications.listener = listener;
+        shared.lock().notifications.listeners = listeners;
         if let Some((name, address)) = first {
             lookup::report(&shared, &name, Ok(vec![address]));
             shared.lock().engine.prefer_address(address);
@@ -463,7 +504,7 @@ impl Builder {
         let inner = Inner {
             shared,
             delivery_max,
-            close_timeout,
+            shutdown: Shutdown::new(close_timeout),
             is_async: false.into(),
             started: Instant::now(),
         };

@@ -6,11 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-use super::delivery::{Listener, Outcome, Token};
+use super::delivery::{Listeners, Outcome, Token};
 use super::failures::Failures;
 use super::signal::Signal;
 use crate::Error;
 use crate::engine::{AdminReply, ConsumerId, Effect, FlushId, RequestId};
+use crate::resolution::PendingBatches;
 
 /// Results that are not delivered yet, and the threads and tasks that wait for them. Protected by the lock.
 #[derive(Debug, Default)]
@@ -21,8 +22,8 @@ pub(super) struct Notifications {
     /// Tasks that wait for space in the memory budget.
     pub senders: Vec<Weak<Signal<()>>>,
     memory_used: usize,
-    /// Callback for when the latency objective is missed or met again.
-    pub listener: Option<Listener>,
+    pub listeners: Listeners,
+    pub pending_batches: PendingBatches,
     outcomes: Vec<Outcome>,
     answers: Vec<Answer>,
     /// Results with callbacks, to be delivered by the IO thread.
@@ -60,7 +61,19 @@ impl Notifications {
             | Effect::Close { .. }
             | Effect::Resolve { .. } => {}
             Effect::Delivered(delivered) => self.outcomes.push(Outcome::Delivered(delivered)),
-            Effect::Failed(failed) => self.outcomes.push(Outcome::Failed(failed)),
+            Effect::Failed(failed) => {
+                let unknown = self.pending_batches.on_failed(&failed);
+                self.outcomes.push(Outcome::Failed(failed, unknown));
+            }
+            Effect::OutcomeResolved { batch, resolution } => {
+                let batch = self.pending_batches.take(batch);
+                self.outcomes.extend(batch.map(|batch| Outcome::Resolved(batch, resolution)));
+            }
+            Effect::ConnectionChanged(connection) => {
+                if let Some(listener) = &self.listeners.connection {
+                    self.outcomes.push(Outcome::Connection(connection, listener.clone()));
+                }
+            }
             Effect::Flushed { flush } => {
                 if let Some(signal) = self.flushes.remove(&flush) {
                     self.tracker.on_flushed(signal);
@@ -72,7 +85,7 @@ impl Notifications {
                 }
             }
             Effect::Objective(report) => {
-                if let Some(listener) = &self.listener {
+                if let Some(listener) = &self.listeners.objective {
                     self.outcomes.push(Outcome::Objective(report, listener.clone()));
                 }
             }

@@ -9,7 +9,8 @@ use super::core::Step;
 use super::deliveries::Results;
 use super::delivery::{Callback, Delivery, Report, Token};
 use super::failures::ReportedTotals;
-use super::{AsyncClient, Client, Deliveries, Inner, alarm};
+use super::{AsyncAdmin, AsyncClient, Client, Deliveries, Inner, alarm};
+use crate::engine::AdminRequest;
 use crate::{Error, Record};
 
 /// Number of records that [`Producer::send_all`] adds per lock acquisition. Full batches are sent between these steps.
@@ -57,6 +58,22 @@ impl Clone for Producer {
 impl Producer {
     pub(super) fn new(inner: Arc<Inner>) -> Self {
         Self { seen: inner.shared.failures.reported(), has_unflushed: false.into(), inner }
+    }
+
+    /// Fetches a topic's metadata and opens the connections to its leaders, so that the first record does not have to
+    /// wait for either. Stores nothing. Takes at most the delivery timeout. Metadata that the client
+    /// already has is not fetched again.
+    ///
+    /// # Errors
+    /// [`Error::UnknownTopic`], a refused login, or the reason why a leader cannot be reached. Sending still works in that
+    /// case, as far as the cluster allows.
+    pub fn prepare(&self, topic: &str) -> Result<(), Error> {
+        self.inner.block_on(self.prepare_async(topic))
+    }
+
+    pub(super) async fn prepare_async(&self, topic: &str) -> Result<(), Error> {
+        let admin = AsyncAdmin::new(Arc::clone(&self.inner)).timeout(self.inner.delivery_max);
+        admin.ask(AdminRequest::Prepare { topic: topic.into(), partition: 0 }).await.map(drop)
     }
 
     /// Sends a record. Blocks while the memory budget is used up, at most for the delivery timeout.
@@ -196,14 +213,14 @@ impl Producer {
         self.report_failures()
     }
 
-    /// Like [`close_within`](Self::close_within), but uses the [close timeout](super::Builder::close_timeout), which
-    /// defaults to 3 s.
+    /// Like [`close_within`](Self::close_within), but uses what is left of the
+    /// [close timeout](super::Builder::close_timeout), which defaults to 7 s.
     ///
     /// # Errors
     /// As for [`close_within`](Self::close_within).
     pub fn close(self) -> Result<(), Error> {
-        let timeout = self.inner.close_timeout;
-        self.close_within(timeout)
+        let closing = self.inner.shutdown.begin_close();
+        self.close_within(closing.time_left())
     }
 
     /// Flushes with the given timeout. If the producer is the last handle of its client, this also closes the client.

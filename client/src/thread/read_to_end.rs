@@ -33,7 +33,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the end offsets cannot be looked up. A read error is yielded as an item and ends its partition, except
-    /// for [`Error::Unreachable`], after which the partition continues.
+    /// for [`Error::Unreachable`], after which the partition continues, and [`Error::Closed`], which ends the iterator.
     pub fn read_to_end(&self, topic: &str) -> Result<ReadToEnd, Error> {
         let (admin, mut consumer, mut ends) = (self.admin(), self.consumer(), BTreeMap::new());
         let partitions: Vec<u32> = (0..admin.describe_topic(topic)?.settings.partitions).collect();
@@ -70,8 +70,10 @@ impl Iterator for ReadToEnd {
                     self.current = Some(batch.into_iter());
                 }
                 Err(failure) => {
-                    if !matches!(failure.error, Error::Unreachable { .. }) {
-                        self.ends.remove(&failure.partition);
+                    match failure.error {
+                        Error::Unreachable(_) => {}
+                        Error::Closed | Error::WouldDeadlock => self.ends.clear(),
+                        _ => _ = self.ends.remove(&failure.partition),
                     }
                     return Some(Err(failure));
                 }

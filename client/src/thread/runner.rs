@@ -18,6 +18,9 @@ use crate::engine::{Ack, QueueConfig, QueueError};
 /// a thread.
 const FLAG_PERIOD: Duration = Duration::from_millis(50);
 
+/// The least time for the last acknowledgments, unless the client has closed itself by then.
+const ACK_TIME_MIN: Duration = Duration::from_secs(2);
+
 /// The result of a handler. `Ok` accepts the job. An error releases it for another delivery, after the queue's backoff.
 pub type JobResult = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
@@ -86,16 +89,18 @@ impl JobRunner {
         Self { concurrency: jobs.max(1), ..self }
     }
 
-    /// Sets how long running handlers get to finish at shutdown. Default 5 s, which leaves time for the acknowledgments
-    /// within Docker's 10 s grace period. Slower handlers are dropped, and their jobs are released without counting as
-    /// failed.
+    /// Sets how long running handlers get to finish at shutdown. Default 5 s, which leaves 2 s of the client's
+    /// [close timeout](crate::Builder::close_timeout) for the acknowledgments. Slower handlers are dropped, and their jobs
+    /// are released without counting as failed. If you raise this and use [`Client::begin_shutdown`], raise the close
+    /// timeout too, because jobs that finish after it cannot be acknowledged, and run again.
     ///
     /// [`run_on_threads`](Self::run_on_threads) cannot stop a handler, and always waits for it.
     pub fn shutdown_grace(self, time: Duration) -> Self {
         Self { shutdown_grace: time, ..self }
     }
 
-    /// Runs async handlers until `shutdown` completes. It needs no particular runtime.
+    /// Runs async handlers until `shutdown` completes, or the client [shuts down](Client::begin_shutdown). It needs no
+    /// particular runtime.
     ///
     /// All handlers run within this future, so a handler that blocks holds up the others. Dropping the future releases
     /// the running jobs.
@@ -118,9 +123,12 @@ impl JobRunner {
             if shutdown.as_mut().poll(context).is_ready() {
                 return Poll::Ready(Ok(()));
             }
-            self.start_jobs(&worker, &mut running, &mut handler, context).map(Err)
+            let failure = self.start_jobs(&worker, &mut running, &mut handler, context);
+            if self.client.is_shutting_down() { Poll::Ready(Ok(())) } else { failure.map(Err) }
         })
         .await;
+
+        let closing = self.client.inner.shutdown.begin_close();
         worker.stop_fetching();
         let finished = poll_fn(|context| {
             poll_handlers(config, &mut running, context);
@@ -134,8 +142,8 @@ impl JobRunner {
             job.answer(&Ack::Return);
         }
 
-        let closed = worker.close().await.map_err(|error| config.error(None, error));
-        outcome.and(closed)
+        let closed = worker.close_within(closing.time_left().max(ACK_TIME_MIN)).await;
+        outcome.and(closed.map_err(|error| config.error(None, error)))
     }
 
     /// Fills the free slots with new jobs. Returns ready only if an error ends the run.
@@ -146,6 +154,9 @@ impl JobRunner {
         handler: &mut impl FnMut(Job) -> F,
         context: &mut Context<'_>,
     ) -> Poll<QueueError> {
+        // While all slots are busy, nothing else would wake the runner when the client begins its shutdown.
+        worker.watch_shutdown(context);
+
         // An isolated job is suspected of crashing workers, and is blamed if this worker dies. No other job may start
         // alongside it, because the other job could be the real cause of a crash.
         while running.len() < self.concurrency && (running.is_empty() || !worker.holds_isolated()) {

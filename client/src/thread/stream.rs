@@ -1,4 +1,4 @@
-//! The consumer as a `futures_core::Stream`, for any runtime. Its streams end only when the client is closed.
+//! The consumer as a `futures_core::Stream`, for any runtime. Its streams end only when the client shuts down.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

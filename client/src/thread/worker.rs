@@ -165,7 +165,7 @@ impl QueueWorker {
             .unwrap_or(Ok(Vec::new()))
     }
 
-    /// An iterator that blocks for each job. It ends only when the client is closed.
+    /// An iterator that blocks for each job. It ends only when the client shuts down.
     pub fn iter_blocking(&mut self) -> impl Iterator<Item = Result<Job, QueueError>> {
         std::iter::from_fn(|| self.recv_blocking(Duration::MAX).transpose().and_then(unless_closed))
     }
@@ -189,11 +189,11 @@ impl QueueWorker {
         self.handle.ack(&receipts.into_iter().collect::<Vec<_>>(), ack)
     }
 
-    /// Like [`close_within`](Self::close_within), but uses the [close timeout](crate::Builder::close_timeout), which
-    /// defaults to 3 s.
+    /// Like [`close_within`](Self::close_within), but uses what is left of the
+    /// [close timeout](crate::Builder::close_timeout), which defaults to 7 s.
     pub fn close(self) -> Completion {
-        let timeout = self.handle.inner.close_timeout;
-        self.close_within(timeout)
+        let closing = self.handle.inner.shutdown.begin_close();
+        self.close_within(closing.time_left()).part_of(closing)
     }
 
     /// Completes when all acknowledgments so far have finished. Async programs should await this before they exit. The
@@ -214,6 +214,11 @@ impl QueueWorker {
         self.handle.act(|worker| worker.cancel());
     }
 
+    /// Wakes the task when the client begins its shutdown, and whenever jobs arrive.
+    pub(super) fn watch_shutdown(&self, context: &mut Context<'_>) {
+        while self.readable.poll(context).is_ready() {}
+    }
+
     fn shared(&self) -> Arc<Shared> {
         Arc::clone(&self.handle.inner.shared)
     }
@@ -230,6 +235,10 @@ impl QueueWorker {
             is_answered: None,
         };
         loop {
+            if self.handle.inner.shutdown.has_begun() {
+                self.stop_fetching();
+                return Poll::Ready(Err(self.config.error(None, Error::Closed)));
+            }
             match self.handle.act(|worker| worker.take(count)) {
                 Some(Some(leased)) => {
                     return Poll::Ready(leased.map(|all| all.into_iter().map(job).collect()));
@@ -432,7 +441,7 @@ pub(super) fn with_worker<R>(
     result
 }
 
-/// A stream of jobs, which ends only when the client is closed. An unacknowledged job is redelivered.
+/// A stream of jobs, which ends only when the client shuts down. An unacknowledged job is redelivered.
 impl futures_core::Stream for QueueWorker {
     type Item = Result<Job, QueueError>;
 

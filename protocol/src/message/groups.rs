@@ -187,7 +187,8 @@ tables! {
         /// The member's previous id, if it is rejoining. A rejoin does not replace another member that has the same
         /// instance id.
         previous_member: String,
-        /// The record that the application is working on. Sent only with [`Self::STALLED`].
+        /// With [`Self::STALLED`], the record that the application is working on. In other heartbeats, an unfinished
+        /// record that has held back its partition's commits for a long time.
         stalled_at: Option<CommittedOffset>,
         /// The largest assignment that the client accepts. Applies only if the client accepts more than
         /// [`SMALL_ASSIGNMENT_PARTITIONS_MAX`] partitions.
@@ -338,8 +339,8 @@ tables! {
         client_host: String,
     };
 
-    /// An offset that a group cannot get past, because each member that owns the partition ends up being removed from
-    /// the group.
+    /// An offset that a group cannot get past, because the partition's owner never finishes that record, or because
+    /// each owner ends up being removed from the group.
     GroupStandstill, GroupStandstillArgs {
         /// Name of the topic.
         topic: String,
@@ -348,9 +349,10 @@ tables! {
         /// Offset of the record or batch that was being processed, if the member reported that offset. Otherwise, the
         /// committed offset.
         offset: Offset,
-        /// Number of members that were removed at this offset.
+        /// Number of members that were removed at this offset. 0 if a member is still running, but does not finish the
+        /// record.
         removals: u32,
-        /// Human-readable reason for the last removal.
+        /// Human-readable reason for the last removal, or for the standstill.
         reason: String,
     };
 

@@ -131,6 +131,10 @@ frame_kinds! {
         ProduceAck = 17;
         /// Asks whether a batch has arrived: a `Produce` with only the header of the batch.
         ProduceQuery = 22;
+        /// A `Produce` that appends its batch only at an expected offset.
+        ProduceAt = 23;
+        /// A `ProduceQuery` that fences the batch if it has not arrived.
+        ProduceFence = 26;
         /// The first frame between two brokers. The control part has a fixed layout.
         PeerHello = 128;
         /// The reply to a `PeerHello`. The control part has a fixed layout.

@@ -73,6 +73,8 @@ fn table_messages_match_their_golden_bytes() {
         FrameKind::Ping,
         FrameKind::Pong,
         FrameKind::ProduceQuery,
+        FrameKind::ProduceAt,
+        FrameKind::ProduceFence,
         FrameKind::Produce,
         FrameKind::ProduceAck,
     ];

@@ -11,7 +11,7 @@ use corelog_protocol::message::{
     AdminCall, Call, DeleteRecords, Fetch, GroupRequest, OffsetsQuery, QueueRequest, TopicAlter,
     TopicCreate, Watch,
 };
-use corelog_protocol::produce::Produce;
+use corelog_protocol::produce::{Intent, Produce};
 
 use crate::LeaderRequest;
 use crate::kafka_group::KafkaGroupRequest;
@@ -36,9 +36,7 @@ pub enum Request {
 #[derive(Debug)]
 pub struct ProduceRequest {
     pub header: Produce,
-    /// True if the producer sent only the batch header, in order to ask whether the batch is already stored. In that
-    /// case, nothing is appended.
-    pub is_query: bool,
+    pub intent: Intent,
     pub dialect: Dialect,
     pub batch: Batch,
 }

@@ -243,6 +243,12 @@ pub enum Bug {
     /// The client sends a batch without removing its expired records. Checked by `check/deadlines.rs`: a record that
     /// has not been sent by its deadline is never sent.
     ExpiredRecordSent,
+    /// The leader fences a batch that it has stored. Checked by `check/history.rs` (I37): a record that resolves to
+    /// "never stored" is never read.
+    StoredBatchFenced,
+    /// The leader reports that an expected offset does not match although it does. Checked by `check/outcomes.rs` (I38):
+    /// a refused conditional append names another end than the expected offset.
+    MatchingOffsetRefused,
     /// The last stable offset is past the first record of an open transaction. Checked by `check/transactions.rs` (T2):
     /// a reader gets no record of an open or aborted transaction.
     StableOffsetTooHigh,
@@ -358,8 +364,12 @@ impl Bug {
         Bug::GrantDespiteStagedOffset,
     ];
 
-    /// Bugs in the client, caught by the simulator with `--transactions` or `--deadlines`.
-    pub const CLIENT: &[Bug] = &[Bug::RetryForgetsLostAnswer, Bug::ExpiredRecordSent];
+    /// Bugs in the client, caught by the simulator with `--transactions`.
+    pub const CLIENT: &[Bug] = &[Bug::RetryForgetsLostAnswer];
+
+    /// Bugs in the outcomes of records, caught by the simulator with `--deadlines`.
+    pub const OUTCOMES: &[Bug] =
+        &[Bug::ExpiredRecordSent, Bug::StoredBatchFenced, Bug::MatchingOffsetRefused];
 
     /// Bugs that the single-broker simulator must catch.
     pub const ONE_BROKER: &[Bug] = &[

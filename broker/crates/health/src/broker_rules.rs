@@ -439,6 +439,14 @@ fn check_group(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
                 restart members, upgrade their client, or raise `memory.shard_bytes`";
             cx.add(Condition::GroupStuck, name, summary, advice);
         }
+        Fault::GroupStandstill { name, topic, index, offset, removals: 0, reason } => {
+            let summary = format!(
+                "group {name:?} cannot commit past offset {offset} of topic {topic}, partition {index}: {reason}"
+            );
+            let advice = "look in the application for a task that hangs, or that has dropped the record without \
+                `done`; a restart of that member processes all later records again";
+            cx.add(Condition::GroupStuck, name, summary, advice);
+        }
         Fault::GroupStandstill { name, topic, index, offset, removals, reason } => {
             let summary = format!(
                 "group {name:?} cannot get past offset {offset} of topic {topic}, partition \

@@ -269,6 +269,8 @@ impl Play {
                     Effect::Flushed { .. }
                     | Effect::Answered { .. }
                     | Effect::Objective(_)
+                    | Effect::OutcomeResolved { .. }
+                    | Effect::ConnectionChanged(_)
                     | Effect::Resolve { .. }
                     | Effect::Readable { .. } => {}
                 }
@@ -382,7 +384,7 @@ impl Asked {
             FrameKind::Ping => {
                 FrameHeader::new(FrameKind::Pong, correlation, &[], 0).encode().to_vec()
             }
-            FrameKind::ProduceQuery => {
+            FrameKind::ProduceQuery | FrameKind::ProduceFence => {
                 frame_of(&ErrorReply::new(ErrorCode::BatchMissing, 0, ""), correlation)
             }
             FrameKind::Produce => self.ack(mood),

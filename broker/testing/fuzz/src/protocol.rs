@@ -89,6 +89,11 @@ pub fn message(input: &[u8]) {
     match FrameKind::from_wire(*kind) {
         Some(FrameKind::Ping | FrameKind::Pong) => {}
         Some(FrameKind::Produce | FrameKind::ProduceQuery) => decode!(fixed Produce, control),
+        Some(kind @ (FrameKind::ProduceAt | FrameKind::ProduceFence)) => {
+            if let Ok((produce, intent)) = Produce::decode_request(kind, control, &[]) {
+                assert!(produce.encode_request(intent, 1, &[]).ends_with(control));
+            }
+        }
         Some(FrameKind::ProduceAck) => decode!(fixed ProduceAck, control),
         Some(FrameKind::FetchReply) => {
             decode!(FetchReply, control);

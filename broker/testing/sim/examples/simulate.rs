@@ -131,7 +131,8 @@ struct Options {
     /// repeatedly. Brokers need about 10 s to recognize a slow one, so also try `--length-ms 30000`.
     #[arg(long, requires = "brokers", conflicts_with = "healing")]
     slow_brokers: bool,
-    /// Gives half of the records their own deadline. With --planted: plants the bug that sends expired records.
+    /// Gives half of the records their own deadline, and some an expected offset. With --planted: plants bugs in the
+    /// outcomes of records.
     #[arg(long)]
     deadlines: bool,
     /// Adds a producer that hides forged entries, write groups, footers and segment files in its records. With
@@ -321,6 +322,7 @@ fn known_bugs() -> impl Iterator<Item = Bug> {
         Bug::TRANSACTIONS,
         Bug::BUCKET,
         Bug::CLIENT,
+        Bug::OUTCOMES,
         KAFKA_BUGS,
         Bug::REPLICA,
         Bug::FORGER,
@@ -521,7 +523,7 @@ fn planted(options: &Options) -> ExitCode {
         _ if options.healing => Bug::HEALING,
         _ if options.pools => Bug::POOLS,
         _ if options.forger => Bug::FORGER,
-        _ if options.deadlines => &[Bug::ExpiredRecordSent],
+        _ if options.deadlines => Bug::OUTCOMES,
         _ if options.secure => Bug::ACCESS,
         _ if options.kafka && options.queues => Bug::SHARE_GROUPS,
         _ if options.kafka => KAFKA_BUGS,

@@ -207,6 +207,8 @@ impl Run {
                     Effect::Flushed { .. }
                     | Effect::Answered { .. }
                     | Effect::Objective(_)
+                    | Effect::OutcomeResolved { .. }
+                    | Effect::ConnectionChanged(_)
                     | Effect::Resolve { .. }
                     | Effect::Readable { .. } => {}
                 }

@@ -2,10 +2,10 @@
 //! prints.
 
 use std::collections::BTreeMap;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use corelog::{Error, Report};
+use corelog::{Error, PendingRecord, Report, Resolution};
 
 use crate::failure::{Failure, Result};
 
@@ -34,6 +34,9 @@ pub struct State {
     pub failed: u64,
     /// Whether some records failed with an unknown outcome.
     pub outcome_unknown: bool,
+    /// Number of lines that are waiting for their final outcome, and since when there have been such lines.
+    resolving: u64,
+    pub resolving_since: Option<Instant>,
     /// Lowest failed line, and its error.
     pub first_failure: Option<(u64, Error)>,
     /// Stored records by partition.
@@ -123,6 +126,34 @@ impl SendResults {
         self.notify_if_idle(&state);
     }
 
+    /// Notes a line's result once its outcome is final.
+    pub fn note_when_resolved(self: &Arc<Self>, line: u64, pending: &PendingRecord) {
+        let mut state = self.lock();
+        state.resolving += 1;
+        state.resolving_since.get_or_insert_with(Instant::now);
+        drop(state);
+
+        let (results, unknown) = (Arc::clone(self), Error::OutcomeUnknown(pending.clone()));
+        pending.on_resolved(move |resolution| {
+            let mut state = results.lock();
+            state.resolving -= 1;
+            state.resolving_since = state.resolving_since.filter(|_| state.resolving > 0);
+            drop(state);
+            match resolution {
+                Resolution::Stored(report) => results.note(line, Ok(&report)),
+                Resolution::NeverStored => {
+                    results.note(line, Err(&Error::DeadlineExceeded { sent: false }))
+                }
+                Resolution::Indeterminate(_) => results.note(line, Err(&unknown)),
+            }
+        });
+    }
+
+    /// Blocks until every line that was sent has its result.
+    pub fn wait_until_idle(&self) {
+        drop(self.changed.wait_while(self.lock(), |state| state.done() < state.sent));
+    }
+
     /// Marks reading as finished, with the error that stopped it, if any.
     pub fn end(&self, outcome: Result<()>) {
         let mut state = self.lock();
@@ -133,7 +164,7 @@ impl SendResults {
 
     fn notify_if_idle(&self, state: &State) {
         if state.done() == state.sent {
-            self.changed.notify_one();
+            self.changed.notify_all();
         }
     }
 }

@@ -59,9 +59,10 @@ fn committed(client: &Client, topic: &str) -> Vec<String> {
     values
 }
 
-fn abort_code(outcome: Result<(), TransactionError>) -> ErrorCode {
+/// The code of a refusal that no retry can cure.
+fn failure_code(outcome: Result<(), TransactionError>) -> ErrorCode {
     match outcome {
-        Err(TransactionError::Aborted(Error::Refused(refusal))) => refusal.code,
+        Err(TransactionError::Failed(Error::Refused(refusal))) => refusal.code,
         outcome => panic!("{outcome:?}"),
     }
 }
@@ -185,7 +186,10 @@ fn producer_continues_after_a_timeout_and_after_an_operators_abort() {
                 assert!(run(address, &line).contains("has ended"));
             }
             committed(client, "late");
-            assert_eq!(abort_code(transaction.commit_blocking()), ErrorCode::TransactionAborted);
+            let Err(TransactionError::Aborted(error)) = transaction.commit_blocking() else {
+                panic!("it is not aborted")
+            };
+            assert_eq!(error.code(), Some(ErrorCode::TransactionAborted));
             let mut transaction = producer.begin();
             transaction.send(&Record::to("late").value(cause)).unwrap();
             transaction.commit_blocking().unwrap();
@@ -214,7 +218,7 @@ fn atomic_write_accepts_its_job_only_if_it_commits() {
             };
             if value == "a" {
                 let refused = write().send(&Record::to("keyed").value("no key"));
-                assert_eq!(abort_code(refused.commit_blocking()), ErrorCode::KeyRequired);
+                assert_eq!(failure_code(refused.commit_blocking()), ErrorCode::KeyRequired);
             }
             write().commit_blocking().unwrap();
         }
@@ -223,7 +227,7 @@ fn atomic_write_accepts_its_job_only_if_it_commits() {
         let spread =
             (0..wide.settings.partitions).map(|number| Record::to("wide").partition(number));
         let write = spread.fold(client.atomic(), |write, record| write.send(&record));
-        assert_eq!(abort_code(write.commit_blocking()), ErrorCode::NotOneLane);
+        assert_eq!(failure_code(write.commit_blocking()), ErrorCode::NotOneLane);
     });
 }
 

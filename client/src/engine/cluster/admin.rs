@@ -171,7 +171,7 @@ impl Context {
             self.connections[connection].control_requests.push_back(ControlRequest::Admin(id));
             return;
         };
-        let Some((_, partition)) = request.request.partition() else { return };
+        let Some((_, mut partition)) = request.request.partition() else { return };
         request.awaits_metadata = true;
         if self.topics[topic].must_wait_for(Some(partition)) {
             return self.describe_topic(topic);
@@ -183,6 +183,12 @@ impl Context {
         if matches!(request.request, AdminRequest::Layout { .. }) {
             let layout = self.layout(topic);
             return self.answer(id, Ok(layout), effects);
+        }
+        if let AdminRequest::Prepare { partition: awaited, .. } = &mut request.request {
+            let Some(unconnected) = self.connections.open_to_leaders(&self.topics, topic) else {
+                return self.answer(id, Ok(AdminReply::Done), effects);
+            };
+            (*awaited, partition) = (unconnected, unconnected);
         }
         match self.topics.partition(topic, partition).and_then(|it| it.leader()) {
             Some(leader) => {
@@ -317,7 +323,7 @@ impl Context {
                 self.encoder.append_any(request.as_any(), correlation, out)
             }
             AdminRequest::Layout { .. } | AdminRequest::Sleep => return false,
-            AdminRequest::Session => {
+            AdminRequest::Session | AdminRequest::Prepare { .. } => {
                 out.extend(FrameHeader::new(FrameKind::Ping, correlation, &[], 0).encode());
             }
         }

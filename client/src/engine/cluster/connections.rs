@@ -14,12 +14,13 @@ use corelog_protocol::time::Nanos;
 use super::addresses::{RESOLVE_NANOS_MIN, Route};
 use super::brokers::{BOOTSTRAP, Cluster};
 use super::context::Context;
+use super::topics::Topics;
 use crate::Error;
 use crate::engine::connection::link::{Link, LinkState};
 use crate::engine::connection::request_table::ControlRequest;
 use crate::engine::step::ids::AssignmentId;
 use crate::engine::step::time::{MILLIS, Monotonic};
-use crate::engine::{Effect, Effects, LinkId, Outgoing, RequestId};
+use crate::engine::{ConnectionState, Effect, Effects, LinkId, Outgoing, RequestId};
 
 /// Maximum number of shards that get their own connection. Any further shards share one connection per broker,
 /// addressed to [`ShardId::ANY`]. Without this limit, a broker could make the client open 65,535 connections by
@@ -65,6 +66,10 @@ pub(crate) struct ShardConnection {
     pub fetches_free_at: Monotonic,
     /// Requests other than produce and fetch that are waiting to be sent.
     pub control_requests: VecDeque<ControlRequest>,
+    /// Whether to open a link although nothing is waiting to be sent. Applies to one attempt.
+    opens_in_advance: bool,
+    /// The state that the application was last told about.
+    reported_state: ConnectionState,
 }
 
 impl ShardConnection {
@@ -85,6 +90,8 @@ impl ShardConnection {
             fetchable: VecDeque::new(),
             fetches_free_at: Monotonic(0),
             control_requests: VecDeque::new(),
+            opens_in_advance: false,
+            reported_state: ConnectionState::Idle,
         }
     }
 
@@ -95,7 +102,10 @@ impl ShardConnection {
     }
 
     pub(crate) fn wants_link(&self) -> bool {
-        !self.ready.is_empty() || !self.fetchable.is_empty() || !self.control_requests.is_empty()
+        !self.ready.is_empty()
+            || !self.fetchable.is_empty()
+            || !self.control_requests.is_empty()
+            || self.opens_in_advance
     }
 
     pub(crate) fn open_link(&mut self) -> Option<&mut Link> {
@@ -186,6 +196,21 @@ impl Connections {
         self.iter().position(|it| it.broker == broker && it.shard == shard)
     }
 
+    /// Opens the connections to all of a topic's leaders at once. Returns a partition whose connection is not open yet.
+    pub(crate) fn open_to_leaders(&mut self, topics: &Topics, topic: usize) -> Option<u32> {
+        let mut unconnected = None;
+        for number in 0..topics[topic].partition_count {
+            let leader = topics.partition(topic, number).and_then(|partition| partition.leader());
+            if let Some(leader) = leader {
+                self[leader].opens_in_advance = self[leader].link.is_none();
+            }
+            if leader.is_none_or(|leader| !self[leader].is_open()) {
+                unconnected = Some(number);
+            }
+        }
+        unconnected
+    }
+
     pub(crate) fn find_link(&self, id: LinkId) -> Option<usize> {
         self.iter().position(|it| it.link.as_ref().is_some_and(|link| link.id == id))
     }
@@ -236,7 +261,10 @@ impl Context {
             false => OPEN_NANOS_MAX,
         };
         match self.new_link(connection, open_nanos, effects) {
-            Some(link) => self.connections[connection].link = Some(link),
+            Some(link) => {
+                self.connections[connection].link = Some(link);
+                self.connections[connection].opens_in_advance = false;
+            }
             None => {
                 self.addresses.resolve_soon();
                 self.connections[connection].not_before = self.now.after(RESOLVE_NANOS_MIN);
@@ -258,6 +286,16 @@ impl Context {
         effects.push(Effect::Connect { link, address, shard: self.connections[connection].shard });
         let deadline = self.now.after(open_nanos.min(self.config.request_nanos_max));
         Some(Link::new(link, address, self.now, deadline))
+    }
+
+    /// Tells the application if a connection's state has changed.
+    pub(crate) fn report_state<T>(&mut self, connection: usize, effects: &mut Effects<T>) {
+        let current = self.describe_connection(connection);
+        let reported = &mut self.connections[connection].reported_state;
+        if *reported != current.state {
+            *reported = current.state.clone();
+            effects.push(Effect::ConnectionChanged(current));
+        }
     }
 
     /// Sends the frames of one request.

@@ -42,6 +42,8 @@ pub(crate) struct ProduceRequest {
     pub bytes: usize,
     /// The id that the partition had when the batch was sent.
     pub id: PartitionId,
+    /// Whether the request asks for a fence, instead of carrying the records.
+    pub is_fence: bool,
 }
 
 /// An outstanding request, and where it ends in the outgoing stream.

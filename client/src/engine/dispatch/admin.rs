@@ -58,6 +58,9 @@ impl<T> Engine<T> {
                     self.context.answer(id, Ok(AdminReply::Topics(topics)), effects);
                 }
             }
+            Ok(Answer::Pong) if matches!(pending.request, AdminRequest::Prepare { .. }) => {
+                self.context.enqueue_request(id, effects);
+            }
             Ok(Answer::Pong) => {
                 let link = self.context.connections[connection].link.as_ref();
                 let session = link.map(|link| link.session.clone()).unwrap_or_default();
@@ -199,7 +202,9 @@ fn read_answer(
             }
             AdminReply::Call(answer)
         }
-        (AdminRequest::Session, FrameKind::Pong) => return Ok(Answer::Pong),
+        (AdminRequest::Session | AdminRequest::Prepare { .. }, FrameKind::Pong) => {
+            return Ok(Answer::Pong);
+        }
         (AdminRequest::ListTopics, FrameKind::TopicListReply) => {
             let reply = TopicListReply::decode(control).map_err(|_| MALFORMED)?;
             return Ok(Answer::Page { topics: reply.topics, more: reply.more });

@@ -47,6 +47,9 @@ impl<T> Engine<T> {
             self.context.connect(connection, effects);
         }
         self.context.watch_link(connection, effects);
+        if self.context.config.reports_connections {
+            self.context.report_state(connection, effects);
+        }
     }
 
     fn send_control_requests(&mut self, connection: usize, effects: &mut Effects<T>) {

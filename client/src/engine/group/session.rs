@@ -316,13 +316,16 @@ impl<T> Member<'_, T> {
             }
             (_, Life::Active | Life::Leaving(..), _) if is_heartbeat_due => {
                 let assignment_bytes_max = assignment_bytes_max(self.cx);
-                let heartbeat = GroupHeartbeat { assignment_bytes_max, ..self.state.heartbeat() };
+                let stalled_at = self.find_hung_record();
+                let heartbeat =
+                    GroupHeartbeat { assignment_bytes_max, stalled_at, ..self.state.heartbeat() };
                 (GroupRequest::Heartbeat(heartbeat), Sent::Heartbeat(now))
             }
             (.., Some((commit, sent))) => (GroupRequest::Commit(commit), Sent::Commit(sent)),
             (.., None) => return,
         };
-        let attempt = session.timeout.map_or(ATTEMPT_NANOS_MAX, |it| ATTEMPT_NANOS_MAX.min(it / 3));
+        let timeout = self.state.session.timeout;
+        let attempt = timeout.map_or(ATTEMPT_NANOS_MAX, |it| ATTEMPT_NANOS_MAX.min(it / 3));
         let request = AdminRequest::Group(Box::new(request));
         let id = self.cx.request(Some(self.id), request, now.after(attempt), self.effects);
         self.state.session.in_flight = Some((id, sent));

@@ -8,11 +8,15 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use corelog_protocol::ids::Offset;
+use corelog_protocol::message::CommittedOffset;
 
 use super::member::{InProgress, Member, Owned, Stage};
 use super::{Commits, TopicPartition};
 use crate::Error;
 use crate::engine::{AssignmentId, Monotonic, Position};
+
+/// A record is reported once it has stayed unfinished for this long after a later one was finished, in ns.
+const OVERTAKEN_NANOS_MAX: u64 = 60_000_000_000;
 
 /// The unfinished records of one partition.
 #[derive(Debug, Default)]
@@ -21,6 +25,15 @@ pub(super) struct Unfinished {
     held: BTreeMap<Offset, u32>,
     /// One range that covers all dropped records, so memory use does not grow with their number.
     dropped: Option<Range<Offset>>,
+    overtaken: Option<Overtaken>,
+}
+
+/// A partition's first unfinished record, after a later record has been finished. Slow processing alone does not count.
+#[derive(Debug)]
+struct Overtaken {
+    offset: Offset,
+    since: Monotonic,
+    is_logged: bool,
 }
 
 /// A record or a batch that the application works on.
@@ -94,9 +107,50 @@ impl<T> Member<'_, T> {
             self.state.in_progress = InProgress::Nothing;
         }
 
+        if let Some(offset) = owned.first_unfinished().filter(|offset| *offset < first)
+            && owned.unfinished.overtaken.as_ref().is_none_or(|known| known.offset != offset)
+        {
+            owned.unfinished.overtaken =
+                Some(Overtaken { offset, since: self.cx.now, is_logged: false });
+        }
+
         if matches!(owned.stage, Stage::Finishing(_)) && owned.first_held().is_none() {
             self.advance();
         }
+    }
+
+    /// Returns a record that has held back automatic commits for a long time, which suggests a hung task. Logs each such
+    /// record once.
+    pub(super) fn find_hung_record(&mut self) -> Option<CommittedOffset> {
+        if self.state.config.commits == Commits::Manual {
+            return None;
+        }
+        let mut found = None;
+        for owned in self.state.owned.values_mut() {
+            let first = owned.first_unfinished();
+            owned.unfinished.overtaken.take_if(|record| Some(record.offset) != first);
+            let Some(record) = &mut owned.unfinished.overtaken else { continue };
+            if self.cx.now.since(record.since) < OVERTAKEN_NANOS_MAX {
+                continue;
+            }
+
+            if !std::mem::replace(&mut record.is_logged, true) {
+                tracing::warn!(
+                    group = self.state.config.group,
+                    topic = %owned.name.topic,
+                    partition = owned.name.partition,
+                    offset = record.offset.0,
+                    "a record has been unfinished for 60 s while later ones completed, and holds back its partition's commits"
+                );
+            }
+            let (partition, offset) = (owned.id, record.offset);
+            found.get_or_insert(CommittedOffset {
+                partition,
+                offset,
+                ..CommittedOffset::default()
+            });
+        }
+        found
     }
 
     /// Called when the application has dropped these records.

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use corelog_protocol::ids::{Offset, PartitionId};
+
 use super::pool::Builder;
 use super::record_deadlines::{RecordDeadlines, Timing};
 use super::sequencer::{BatchSequence, EarlierSequences};
-use crate::engine::step::time::Monotonic;
+use crate::engine::step::time::{Monotonic, Wall};
 use crate::{Durability, Error};
 
 /// A batch of this size is large enough for a request of its own, so it does not wait for the replies to earlier
@@ -31,7 +33,10 @@ pub(crate) struct Batch<T> {
     pub gather_until: Monotonic,
     /// When the first record was accepted.
     pub accepted_at: Monotonic,
-    /// The latest deadline of any record.
+    /// The same time on the wall clock, which keeps running while the host is suspended.
+    pub accepted_wall: Wall,
+    /// The latest deadline of any record. Once all records have been reported as unknown, the time at which the client
+    /// gives up resolving them.
     pub deadline: Monotonic,
     pub record_deadlines: RecordDeadlines,
     pub state: BatchState,
@@ -43,6 +48,10 @@ pub(crate) struct Batch<T> {
     pub earlier: EarlierSequences,
     /// Whether an earlier attempt may have been appended, because that attempt's reply was lost or inconclusive.
     pub outcome_unknown: bool,
+    /// The partition that the first such attempt went to, or else that the batch was last meant for. The id changes if the topic is recreated.
+    pub sent_to: PartitionId,
+    /// Number of records that were reported with an unknown outcome, and are waiting for their resolution.
+    pub unresolved_count: u32,
 }
 
 /// Properties that all records of a batch share.
@@ -53,6 +62,8 @@ pub(crate) struct BatchKind {
     pub stages: bool,
     /// Id of the first flush that waits for the records.
     pub flush: u64,
+    /// The offset that the record must get. Such a record has a batch of its own.
+    pub expected_offset: Option<Offset>,
 }
 
 #[derive(Debug)]
@@ -74,8 +85,6 @@ pub(crate) enum BatchState {
         error: Error,
         retry_nanos: u64,
     },
-    /// The batch was reported as failed at its deadline. The reply is still outstanding.
-    Expired,
 }
 
 impl<T> Batch<T> {
@@ -118,6 +127,32 @@ impl<T> Batch<T> {
     /// Whether the body contains records that have already been reported as failed.
     pub(crate) fn has_expired_records(&self) -> bool {
         self.tokens.len() < self.record_count as usize
+    }
+
+    /// Whether the next attempt must be a fence request, because the records must not be sent again.
+    pub(crate) fn needs_fence(&self) -> bool {
+        self.unresolved_count > 0 && self.outcome_unknown
+    }
+
+    /// Whether the next attempt may end in a fence.
+    pub(crate) fn may_be_fenced(&self) -> bool {
+        self.needs_fence() || self.kind.expected_offset.is_some()
+    }
+
+    /// Positions of the records that have no result yet and a deadline up to `time`.
+    pub(crate) fn positions_due_by(&self, time: Monotonic) -> Vec<u32> {
+        match self.record_deadlines.is_empty() {
+            true => (0..).take(self.tokens.len()).collect(),
+            false => self.record_deadlines.due_by(time).collect(),
+        }
+    }
+
+    /// Moves the tokens of the records with a deadline up to `time` to `expired`. There must be such a record.
+    pub(crate) fn expire(&mut self, time: Monotonic, expired: &mut Vec<T>) {
+        match self.record_deadlines.is_empty() {
+            true => std::mem::swap(&mut self.tokens, expired),
+            false => self.record_deadlines.expire(time, &mut self.tokens, expired),
+        }
     }
 
     /// Stops accepting records.

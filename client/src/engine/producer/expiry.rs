@@ -4,7 +4,7 @@
 //! | --- | --- | --- |
 //! | is waiting, or was definitely refused | definite | are copied into a new batch just before they are sent |
 //! | is at least partly in the driver's buffer | definite, because the engine closes that link first | the same |
-//! | was sent and has no reply yet | indefinite | stay in the batch, because a broker deduplicates only identical bytes |
+//! | was sent and has no reply yet | indefinite, until it is resolved | share its outcome if it is stored, and are otherwise copied: see `resolution.rs` |
 
 use super::batch::{Batch, BatchState};
 use super::deadlines::Due;
@@ -26,7 +26,7 @@ impl<T> Producer<T> {
         (is_unsent && !batch.outcome_unknown).then_some(queue.connection)
     }
 
-    /// Fails the expired records of a batch. At least one record must have expired.
+    /// Fails the expired records of a batch. The batch's next deadline must have passed.
     pub(crate) fn expire_records(
         &mut self,
         cx: &mut Context,
@@ -34,48 +34,47 @@ impl<T> Producer<T> {
         id: u64,
         effects: &mut Effects<T>,
     ) {
-        let error = self.queues[at].get(id).and_then(|batch| self.deadline_error(cx, at, batch));
-        let Some(error) = error else { return };
-        let Some(batch) = self.queues[at].get_mut(id) else { return };
-        let flush = batch.kind.flush;
+        let Some(batch) = self.queues[at].get(id) else { return };
+        let error = self.deadline_error(cx, at, batch);
+        let is_resolvable = !error.is_definite() && batch.sequence.is_some();
+        let is_last_deadline = batch.deadline <= cx.now;
 
-        if batch.deadline > cx.now {
+        if is_resolvable && !batch.tokens.is_empty() {
+            self.report_unknown(cx, at, id, cx.now, error, effects);
+        } else if is_last_deadline {
+            if let Some(batch) = self.queues[at].remove(id) {
+                self.conclude(cx, at, batch, Err(error), effects);
+            }
+        } else if let Some(batch) = self.queues[at].get_mut(id) {
             // Only some records have expired. Leave the batch's body as it is for now, so that the body is rebuilt only
             // once even if more records expire later.
-            let mut expired = self.pool.tokens();
-            batch.record_deadlines.expire(cx.now, &mut batch.tokens, &mut expired);
+            let (mut expired, flush) = (self.pool.tokens(), batch.kind.flush);
+            batch.expire(cx.now, &mut expired);
             self.deadlines.add(batch.next_deadline(), Due::Batch { batch: id, partition: at });
             self.fail(cx, at, expired, flush, error, effects);
-        } else if matches!(batch.state, BatchState::Sent { .. }) {
-            // The batch stays in the window until its reply arrives or the connection is lost.
-            batch.state = BatchState::Expired;
-            let tokens = std::mem::take(&mut batch.tokens);
-            self.fail(cx, at, tokens, flush, error, effects);
-        } else if let Some(batch) = self.queues[at].remove(id) {
-            self.conclude(cx, at, batch, Err(error), effects);
         }
         self.reschedule_queue(cx, at);
     }
 
-    /// The error for an expired record of this batch. Returns None if all its records have already been reported as
-    /// failed.
-    fn deadline_error(&self, cx: &Context, at: usize, batch: &Batch<T>) -> Option<Error> {
+    /// The error for an expired record of this batch.
+    fn deadline_error(&self, cx: &Context, at: usize, batch: &Batch<T>) -> Error {
         // The error blames the broker only if the partition has a leader, and the link to that leader has really
         // failed.
         let is_unreachable = cx.topics.partitions[at].leader().is_some() && {
             let connection = &cx.connections[self.queues[at].connection];
             !connection.is_open() && !connection.was_closed_for_deadline
         };
-        let is_refusal = |error: &Error| !matches!(error, Error::Unreachable(_));
+        // After a fence, a batch may still have the indefinite error of an attempt that is now known to have failed.
+        let is_refusal =
+            |error: &Error| error.is_definite() && !matches!(error, Error::Unreachable(_));
 
-        Some(match (&batch.state, &batch.refusal) {
-            (BatchState::Expired, _) => return None,
+        match (&batch.state, &batch.refusal) {
             (BatchState::Sent { .. }, _) => Error::DeadlineExceeded { sent: true },
             _ if batch.outcome_unknown => Error::DeadlineExceeded { sent: true },
             (BatchState::Refused { error, .. }, _) if is_refusal(error) => error.clone(),
             (_, Some(refusal)) if is_refusal(refusal) => refusal.clone(),
             _ if is_unreachable => cx.unreachable(),
             _ => Error::DeadlineExceeded { sent: false },
-        })
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The produce path, which tracks each record until it is delivered or has failed.
 //!
-//! `produce` batches and sends records, `outcomes` handles the replies, and `expiry` handles the deadlines.
+//! `produce` batches and sends records, `outcomes` handles the replies, `expiry` handles the deadlines, and
+//! `resolution` finds out what became of records with an unknown outcome.
 
 pub(crate) mod batch;
 pub(crate) mod deadlines;
@@ -14,5 +15,6 @@ pub(crate) mod pool;
 pub(crate) mod produce;
 pub(crate) mod queue;
 pub(crate) mod record_deadlines;
+pub(crate) mod resolution;
 pub(crate) mod sequencer;
 pub(crate) mod split;

@@ -9,11 +9,13 @@ use corelog_protocol::produce::ProduceAck;
 
 use super::batch::{Batch, BatchState};
 use super::produce::Producer;
+use super::resolution::may_repeat_fence;
 use crate::engine::cluster::context::{Context, RETRY_NANOS};
 use crate::engine::cluster::redirects::means_stale_metadata;
 use crate::engine::connection::request_table::ProduceRequest;
+use crate::engine::step::time::Monotonic;
 use crate::engine::{Delivered, Effect, Effects, Failed};
-use crate::{Error, Leader, Refusal};
+use crate::{Durability, Error, Leader, Refusal, Report, Resolution};
 
 /// An acknowledgment, and the connection on which it arrived.
 #[derive(Clone, Copy)]
@@ -30,6 +32,17 @@ impl<T> Producer<T> {
         let Some(batch) = in_flight.iter().find(|batch| batch.id == request.batch) else {
             return true;
         };
+        let expected_offset = batch.kind.expected_offset;
+        if ack.is_fenced() {
+            let may_be_fenced = request.is_fence || expected_offset.is_some();
+            return may_be_fenced
+                && ack.partition == request.id
+                && ack.level == Durability::QuorumDurable;
+        }
+        if expected_offset.is_some_and(|expected| expected != ack.base_offset) {
+            return false;
+        }
+
         let level = batch.kind.level;
         let level_reached = (!level.is_durable() || ack.level.is_durable())
             && (!level.is_quorum() || ack.level.is_quorum());
@@ -50,7 +63,9 @@ impl<T> Producer<T> {
         }
         queue.redirects.count = 0;
         queue.one_at_a_time = false;
-        if let Some(batch) = queue.take(id) {
+        if ack.ack.is_fenced() {
+            self.on_fenced(cx, at, id, ack.ack.base_offset, effects);
+        } else if let Some(batch) = queue.take(id) {
             self.conclude(cx, at, batch, Ok(Some(ack)), effects);
         }
         self.reschedule_queue(cx, at);
@@ -87,6 +102,9 @@ impl<T> Producer<T> {
         // The refusing broker's own metadata may be out of date, so the client relies only on the refresh that is
         // requested below.
         let is_stale = means_stale_metadata(code, has_peers);
+        if request.is_fence && !is_stale && !may_repeat_fence(code) {
+            return self.on_fence_refused(cx, at, id, refusal, effects);
+        }
         // The batch may have been appended, on this leader or its successor. The next leader recognizes the batch by
         // its producer sequence, so sending it again is safe.
         let is_outcome_unknown = batch.sequence.is_some()
@@ -103,7 +121,6 @@ impl<T> Producer<T> {
             ErrorCode::KeyRequired | ErrorCode::BatchTooLarge | ErrorCode::InvalidTimestamp
         ) && batch.record_count > 1
             && !batch.outcome_unknown
-            && batch.state != BatchState::Expired
         {
             // `send_batch` splits the batch once the batches after it have been refused too.
             queue.on_refused(id, Error::Refused(refusal), 0);
@@ -142,7 +159,7 @@ impl<T> Producer<T> {
         let is_retriable = is_outcome_unknown
             || code.is_definite() && (code.may_retry() || is_stale || is_damaged_in_transit);
         let is_in_time = cx.now.after(retry_nanos) < batch.deadline;
-        let may_retry = is_retriable && is_in_time && batch.state != BatchState::Expired;
+        let may_retry = request.is_fence || is_retriable && is_in_time;
         if may_retry {
             batch.outcome_unknown |= is_outcome_unknown;
         }
@@ -156,7 +173,7 @@ impl<T> Producer<T> {
         } else {
             let topic = &cx.topics[cx.topics.partitions[at].topic].name;
             let error = cx.refused(refusal, Operation::Write, topic);
-            self.fail_in_flight(cx, at, id, error, effects);
+            self.fail_batch(cx, at, id, error, effects);
         }
         self.reschedule_queue(cx, at);
     }
@@ -176,7 +193,6 @@ impl<T> Producer<T> {
         let waits_for_earlier = !is_fenced && queue.has_earlier(id);
         let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
         let Some(sequence) = batch.sequence.map(|it| it.current) else { return };
-        let is_expired = batch.state == BatchState::Expired;
         // A batch with sequence 0 starts a new epoch, so no earlier batch can be missing. The refusal must therefore
         // mean that the leader could not check the earlier epoch's sequence that the retry carried.
         let is_unjudged = refusal.code == ErrorCode::UnknownProducer
@@ -188,8 +204,8 @@ impl<T> Producer<T> {
             queue.begin_epoch();
             cx.counters.producer_epochs += 1;
         }
-        if is_expired || (is_final && !waits_for_earlier) {
-            self.fail_in_flight(cx, at, id, Error::Refused(refusal), effects);
+        if is_final && !waits_for_earlier {
+            self.fail_batch(cx, at, id, Error::Refused(refusal), effects);
         } else {
             queue.on_refused(id, Error::Refused(refusal), 0);
         }
@@ -212,7 +228,7 @@ impl<T> Producer<T> {
                 BatchState::Sent { end } if end > sent => {
                     batch.state = BatchState::Refused { error: cx.unreachable(), retry_nanos: 0 };
                 }
-                BatchState::Sent { .. } | BatchState::Expired => lost.push(batch.id),
+                BatchState::Sent { .. } => lost.push(batch.id),
                 BatchState::Refused { .. } | BatchState::Waiting => {}
             }
         }
@@ -235,15 +251,15 @@ impl<T> Producer<T> {
     }
 
     /// Resends a batch whose reply was lost. If the first attempt was appended, the broker deduplicates the batch. A
-    /// batch without a sequence fails instead, as does a batch that was already reported as failed at its deadline.
+    /// batch without a sequence fails instead.
     fn lose_answer(&mut self, cx: &mut Context, at: usize, id: u64, effects: &mut Effects<T>) {
         let queue = &mut self.queues[at];
         let Some(batch) = queue.in_flight.iter_mut().find(|batch| batch.id == id) else { return };
-        if batch.sequence.is_some() && batch.state != BatchState::Expired {
+        if batch.sequence.is_some() {
             batch.outcome_unknown = true;
             queue.on_refused(id, Error::ConnectionLost, 0);
         } else {
-            self.fail_in_flight(cx, at, id, Error::ConnectionLost, effects);
+            self.fail_batch(cx, at, id, Error::ConnectionLost, effects);
         }
     }
 
@@ -252,7 +268,8 @@ impl<T> Producer<T> {
         self.wake_queue(cx, at);
     }
 
-    fn fail_in_flight(
+    /// Fails all records of a batch in the queue. If the batch may have been stored, it stays until that is resolved.
+    pub(super) fn fail_batch(
         &mut self,
         cx: &mut Context,
         at: usize,
@@ -260,7 +277,14 @@ impl<T> Producer<T> {
         error: Error,
         effects: &mut Effects<T>,
     ) {
-        if let Some(batch) = self.queues[at].take(id) {
+        let queue = &mut self.queues[at];
+        let Some(batch) = queue.get_mut(id) else { return };
+        batch.outcome_unknown |= !error.is_definite();
+        if batch.outcome_unknown && batch.sequence.is_some() {
+            let error = cx.with_doubt(error);
+            queue.on_refused(id, error.clone(), 0);
+            self.report_unknown(cx, at, id, Monotonic(u64::MAX), error, effects);
+        } else if let Some(batch) = queue.remove(id) {
             self.conclude(cx, at, batch, Err(error), effects);
         }
     }
@@ -276,57 +300,81 @@ impl<T> Producer<T> {
         effects: &mut Effects<T>,
     ) {
         self.memory_used -= batch.bytes;
-        self.pool.return_body(batch.body);
-        if batch.state == BatchState::Expired {
-            // The failure was already reported at the batch's deadline.
-            return;
+        match outcome {
+            Ok(acked) => self.deliver(cx, at, batch, acked, effects),
+            Err(error) => self.abandon(cx, at, batch, error, effects),
         }
-        let Batch { mut tokens, kind, accepted_at, record_deadlines, record_count, .. } = batch;
-        let acked = match outcome {
-            Ok(acked) => acked,
-            // Whatever this attempt's error is, an earlier attempt that got no reply may have been appended.
-            Err(error) if batch.outcome_unknown && error.is_definite() => {
-                let error = match cx.with_cause(error) {
-                    Error::QuorumLost { tried, .. } => Error::QuorumLost { sent: true, tried },
-                    Error::Refused(refusal) if refusal.code == ErrorCode::UnknownProducer => {
-                        Error::ProducerForgotten(refusal.message)
-                    }
-                    _ => Error::ConnectionLost,
-                };
-                return self.fail(cx, at, tokens, kind.flush, error, effects);
-            }
-            Err(error) => return self.fail(cx, at, tokens, kind.flush, error, effects),
+    }
+
+    fn abandon(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        mut batch: Batch<T>,
+        error: Error,
+        effects: &mut Effects<T>,
+    ) {
+        let is_in_doubt = batch.outcome_unknown || !error.is_definite();
+        let resolution = |_: &Context| match is_in_doubt {
+            true => Resolution::Indeterminate(error.clone()),
+            false => Resolution::NeverStored,
         };
-        let records = tokens.len() as u64;
-        self.note_latency(cx, records, accepted_at);
-        cx.counters.records_delivered += records;
+        batch.resolve(cx, resolution, effects);
+
+        self.pool.return_body(batch.body);
+        if !batch.tokens.is_empty() {
+            let error = if is_in_doubt { cx.with_doubt(error) } else { error };
+            self.fail(cx, at, batch.tokens, batch.kind.flush, error, effects);
+        }
+    }
+
+    fn deliver(
+        &mut self,
+        cx: &mut Context,
+        at: usize,
+        mut batch: Batch<T>,
+        acked: Option<Acked<'_>>,
+        effects: &mut Effects<T>,
+    ) {
         let ack = acked.map(|acked| acked.ack);
         let leader = acked.map(|acked| {
             let connection = &cx.connections[acked.connection];
             Leader { broker: connection.broker, shard: connection.shard }
         });
-        let partition = &cx.topics.partitions[at];
-        let delivered = |position: u32, tokens| {
-            Effect::Delivered(Delivered {
-                topic: Arc::clone(&cx.topics[partition.topic].name),
-                partition: partition.number,
-                base_offset: ack.map(|ack| ack.base_offset.advance(position.into())),
-                level: ack.map_or(kind.level, |ack| ack.level),
-                append_time_ms: ack.map_or(0, |ack| ack.append_time),
-                leader,
-                stages: ack.and_then(|ack| ack.stages),
-                tokens,
-            })
+        let (partition, level) = (cx.topics.partitions[at], batch.kind.level);
+        let delivered = |cx: &Context, position: u32, tokens| Delivered {
+            topic: Arc::clone(&cx.topics[partition.topic].name),
+            partition: partition.number,
+            base_offset: ack.map(|ack| ack.base_offset.advance(position.into())),
+            level: ack.map_or(level, |ack| ack.level),
+            append_time_ms: ack.map_or(0, |ack| ack.append_time),
+            leader,
+            stages: ack.and_then(|ack| ack.stages),
+            tokens,
         };
+        let stored =
+            |cx: &Context| Resolution::Stored(Report::of_first(&delivered(cx, 0, Vec::new())));
+        batch.resolve(cx, stored, effects);
+
+        let Batch { mut tokens, kind, accepted_at, record_deadlines, record_count, body, .. } =
+            batch;
+        self.pool.return_body(body);
+        let records = tokens.len() as u64;
+        if records == 0 {
+            return;
+        }
+        self.note_latency(cx, records, accepted_at);
+        cx.counters.records_delivered += records;
 
         if records == u64::from(record_count) {
-            effects.push(delivered(0, tokens));
+            effects.push(Effect::Delivered(delivered(cx, 0, tokens)));
         } else {
             // Records that expired in flight were stored too, but have already been reported as failed. They leave
             // holes among the offsets of the remaining records, so report each run of consecutive records separately.
             let mut rest = tokens.drain(..);
             for (position, count) in record_deadlines.runs() {
-                effects.push(delivered(position, rest.by_ref().take(count).collect()));
+                let run = rest.by_ref().take(count).collect();
+                effects.push(Effect::Delivered(delivered(cx, position, run)));
             }
         }
         self.pool.return_deadlines(record_deadlines);
@@ -343,15 +391,25 @@ impl<T> Producer<T> {
         error: Error,
         effects: &mut Effects<T>,
     ) {
-        let records = tokens.len() as u64;
+        let failed = cx.failed(at, tokens, error);
+        self.report_failure(cx, failed, flush, effects);
+    }
+
+    pub(super) fn report_failure(
+        &mut self,
+        cx: &mut Context,
+        failed: Failed<T>,
+        flush: u64,
+        effects: &mut Effects<T>,
+    ) {
+        let records = failed.tokens.len() as u64;
         cx.counters.records_failed += records;
-        let partition = &cx.topics.partitions[at];
-        effects.push(Effect::Failed(Failed {
-            topic: Arc::clone(&cx.topics[partition.topic].name),
-            partition: Some(partition.number),
-            error: cx.with_cause(error),
-            tokens,
-        }));
+        if !failed.error.is_definite() {
+            cx.counters.records_unknown += records;
+            cx.counters.records_indeterminate +=
+                if failed.unresolved.is_none() { records } else { 0 };
+        }
+        effects.push(Effect::Failed(failed));
         self.on_records_done(flush, records, effects);
     }
 
@@ -375,6 +433,43 @@ impl<T> Producer<T> {
         }
         for topic in self.pending.keys().copied().collect::<Vec<_>>() {
             self.fail_pending(cx, topic, error, effects);
+        }
+    }
+}
+
+impl Context {
+    /// The failure of some records of a partition, with an error that means something to the application.
+    pub(super) fn failed<T>(&self, at: usize, tokens: Vec<T>, error: Error) -> Failed<T> {
+        use ErrorCode::{
+            BatchMissing, DeadlineExceeded, Expired, Moved, NotLeader, OutOfOrder, OutcomeUnknown,
+            ProducerFenced, UnknownProducer,
+        };
+
+        // These refusals are routine steps of a retry, and surface only because the time ran out.
+        let error = self.with_cause(error);
+        let error = match error.code() {
+            Some(
+                BatchMissing | DeadlineExceeded | Expired | Moved | NotLeader | OutOfOrder
+                | OutcomeUnknown | ProducerFenced | UnknownProducer,
+            ) => Error::DeadlineExceeded { sent: !error.is_definite() },
+            _ => error,
+        };
+
+        let partition = &self.topics.partitions[at];
+        let topic = Arc::clone(&self.topics[partition.topic].name);
+        Failed { topic, partition: Some(partition.number), error, tokens, unresolved: None }
+    }
+
+    /// Makes an error indefinite. Whatever the last attempt's error is, an earlier attempt that got no reply may have
+    /// been appended.
+    fn with_doubt(&self, error: Error) -> Error {
+        match self.with_cause(error) {
+            error if !error.is_definite() => error,
+            Error::QuorumLost { tried, .. } => Error::QuorumLost { sent: true, tried },
+            Error::Refused(refusal) if refusal.code == ErrorCode::UnknownProducer => {
+                Error::ProducerForgotten(refusal.message)
+            }
+            _ => Error::ConnectionLost,
         }
     }
 }

@@ -99,7 +99,7 @@ impl<T> Producer<T> {
                 headers: &headers,
             };
             let bytes = record_bytes_max(&record);
-            let appended = match self.choose_partition(cx, topic, partition, record.key, bytes) {
+            let appended = match self.choose_partition(cx, topic, partition, &record, kind, bytes) {
                 Err(error) => Err((error, token)),
                 Ok(at) => self
                     .append(cx, at, &record, kind, token, timing)
@@ -181,7 +181,13 @@ impl<T> Producer<T> {
         cx.counters.records_failed += 1;
         let topic = Arc::clone(&cx.topics[topic].name);
         let error = cx.with_cause(error);
-        effects.push(Effect::Failed(Failed { topic, partition, error, tokens: vec![token] }));
+        effects.push(Effect::Failed(Failed {
+            topic,
+            partition,
+            error,
+            tokens: vec![token],
+            unresolved: None,
+        }));
         self.on_records_done(flush, 1, effects);
     }
 }

@@ -9,7 +9,7 @@ use corelog_protocol::batch::{
     BATCH_HEADER_BYTES, Delays, Header, NewRecord, PushError, record_bytes_max,
 };
 use corelog_protocol::compression::Codec;
-use corelog_protocol::produce::Produce;
+use corelog_protocol::produce::{Intent, Produce};
 
 use super::batch::{Batch, BatchKind, BatchState, Body};
 use super::deadlines::{Deadlines, Due};
@@ -19,6 +19,7 @@ use super::pending::Pending;
 use super::pool::{BatchPool, Builder, RECORDS_PER_BATCH};
 use super::queue::Queue;
 use super::record_deadlines::Timing;
+use super::resolution::FENCE_TIMEOUT_MS;
 use super::sequencer::EarlierSequences;
 use crate::engine::cluster::context::{Context, FRAME_BYTES_HARD, Retry};
 use crate::engine::connection::link::{UNANSWERED, UnansweredBatch};
@@ -29,14 +30,20 @@ use crate::{Durability, Error, Partitioner, Record, Refusal, partition_of_key};
 
 pub(crate) const INVALID_DELAY: &str = "the headers `corelog-delay-ms` and `corelog-not-before-ms` need a whole number of milliseconds";
 
+const WEAK_CONDITIONAL: Error =
+    Error::InvalidRecord("`expect_offset` needs the durability level `quorum_durable`");
+const UNPLACED_CONDITIONAL: Error = Error::InvalidRecord(
+    "the topic has several partitions, so `expect_offset` needs a partition or a key",
+);
+
 /// Memory charged to each batch in addition to its bytes. It covers the batch's entries in queues and maps.
 pub(crate) const BATCH_OVERHEAD_BYTES: usize = 256;
 
 /// All records accepted and not yet delivered or failed.
 #[derive(Debug)]
 pub(crate) struct Producer<T> {
-    /// When the latest record was accepted. New producer ids are prefixed with this time.
-    pub accepted_at: Wall,
+    /// The wall clock at the latest record or event. New producer ids are prefixed with this time.
+    pub wall: Wall,
     /// One queue per partition, by the index of the partition.
     pub queues: Vec<Queue<T>>,
     /// Records that are waiting for metadata, by topic and then in acceptance order.
@@ -76,7 +83,7 @@ impl<T> Producer<T> {
     pub(crate) fn new(config: &ProducerConfig) -> Self {
         let ProducerConfig { objective_nanos, batch_bytes_max, .. } = *config;
         Self {
-            accepted_at: Wall(0),
+            wall: Wall(0),
             queues: Vec::new(),
             pending: BTreeMap::new(),
             memory_used: 0,
@@ -117,7 +124,7 @@ impl<T> Producer<T> {
         if let Some(due) = record.due {
             return self.accept_delayed(cx, record, due, wall, token);
         }
-        self.accepted_at = wall;
+        self.wall = wall;
         let new = NewRecord {
             timestamp: record.timestamp_ms.unwrap_or(wall.0),
             key: record.key,
@@ -150,7 +157,11 @@ impl<T> Producer<T> {
             level: record.level.unwrap_or(cx.config.producer.durability),
             stages: record.stages,
             flush: self.flushes.next(),
+            expected_offset: record.expected_offset,
         };
+        if kind.expected_offset.is_some() && kind.level != Durability::QuorumDurable {
+            return Err((WEAK_CONDITIONAL, token));
+        }
         let timeout = record.deadline.map_or(cx.config.producer.delivery_nanos_max, nanos);
         let timing = Timing {
             accepted_at: cx.now,
@@ -164,7 +175,7 @@ impl<T> Producer<T> {
             cx.describe_topic(topic);
             return Ok(Sendable::Anywhere);
         }
-        let at = match self.choose_partition(cx, topic, record.partition, record.key, bytes) {
+        let at = match self.choose_partition(cx, topic, record.partition, &new, kind, bytes) {
             Ok(at) => at,
             Err(error) => return Err((error, token)),
         };
@@ -203,13 +214,14 @@ impl<T> Producer<T> {
     }
 
     /// Chooses the partition for a record of at most `bytes`, and returns its index. Uses the record's own partition if
-    /// it names one, or else the key's hash, or else the partitioner.
+    /// it names one, or else the application's partitioner, the key's hash, or the built-in partitioner.
     pub(crate) fn choose_partition(
         &self,
         cx: &mut Context,
         topic: usize,
         partition: Option<u32>,
-        key: Option<&[u8]>,
+        record: &NewRecord<'_>,
+        kind: BatchKind,
         bytes: usize,
     ) -> Result<usize, Error> {
         let partitioner = cx.config.producer.partitioner;
@@ -218,12 +230,19 @@ impl<T> Producer<T> {
         if count == 0 {
             return Err(Error::UnknownTopic(Arc::clone(&topic.name)));
         }
-        let number = match (partition, key) {
+        let partition = match (partition, &cx.config.producer.custom_partitioner) {
+            (None, Some(custom)) => custom.choose(&topic.name, record, count)?,
+            _ => partition,
+        };
+        let number = match (partition, record.key) {
             (Some(number), _) if number < count => number,
             (Some(partition), _) => {
                 return Err(Error::UnknownPartition { topic: Arc::clone(&topic.name), partition });
             }
             (None, Some(key)) => partition_of_key(key, count),
+            (None, None) if kind.expected_offset.is_some() && count > 1 => {
+                return Err(UNPLACED_CONDITIONAL);
+            }
             (None, None) => {
                 // Move to another partition after a full batch, even if the next batch could start in the same
                 // partition immediately. Otherwise, a fast sender would never leave the partition.
@@ -340,11 +359,12 @@ impl<T> Producer<T> {
             tokens: self.pool.tokens(),
             record_count: 0,
             body: Body::Open(builder),
-            is_closed: false,
+            is_closed: kind.expected_offset.is_some(),
             bytes,
             linger_until,
             gather_until,
             accepted_at: timing.accepted_at,
+            accepted_wall: self.wall,
             deadline: timing.deadline,
             record_deadlines: self.pool.deadlines(),
             state: BatchState::Waiting,
@@ -352,6 +372,8 @@ impl<T> Producer<T> {
             sequence: None,
             earlier: EarlierSequences::default(),
             outcome_unknown: false,
+            sent_to: cx.topics.partitions[at].id,
+            unresolved_count: 0,
         };
         batch.add_record(token, timing);
 
@@ -448,17 +470,30 @@ impl<T> Producer<T> {
         frame_bytes_max: usize,
         effects: &mut Effects<T>,
     ) {
+        if batch.unresolved_count > 0 {
+            Self::resolve_before_attempt(cx, at, &mut batch, effects);
+        }
+        if batch.tokens.is_empty() && !batch.needs_fence() {
+            // Every record has its final outcome, so this only frees the batch.
+            return self.conclude(cx, at, batch, Ok(None), effects);
+        }
         if batch.has_expired_records()
             && !batch.outcome_unknown
             && !cx.config.producer.sends_expired_records
         {
             return self.drop_expired(cx, at, batch, effects);
         }
+        let partition = &cx.topics.partitions[at];
+        if !batch.needs_fence() && self.queues[at].expects_deleted_topic(&batch, partition.id) {
+            let (id, topic) = (batch.id, Arc::clone(&cx.topics[partition.topic].name));
+            self.queues[at].waiting.push_front(batch);
+            return self.fail_batch(cx, at, id, Error::TopicRecreated(topic), effects);
+        }
 
         let mut sequence = None;
         if batch.kind.level.is_acknowledged() {
             let sequencer = &mut self.queues[at].sequencer;
-            sequencer.ensure_id(&mut cx.random, self.accepted_at);
+            sequencer.ensure_id(&mut cx.random, self.wall);
             sequence = sequencer.sequence_for(&batch);
             if sequence.is_none() {
                 return self.conclude(cx, at, batch, Err(Error::ConnectionLost), effects);
@@ -481,10 +516,12 @@ impl<T> Producer<T> {
                 return self.split_or_fail(cx, at, batch, &bytes, error, effects);
             }
         }
-        if bytes.len() + Produce::CONTROL_BYTES > frame_bytes_max {
+        let control_bytes =
+            Produce::CONTROL_BYTES + batch.kind.expected_offset.map_or(0, |_| Intent::EXTRA_BYTES);
+        if bytes.len() + control_bytes > frame_bytes_max && !batch.needs_fence() {
             let is_missing = matches!(&batch.refusal, Some(Error::Refused(it)) if it.code == ErrorCode::BatchMissing);
             if !batch.outcome_unknown || is_missing {
-                let bytes_max = frame_bytes_max.saturating_sub(Produce::CONTROL_BYTES);
+                let bytes_max = frame_bytes_max.saturating_sub(control_bytes);
                 let error = Error::RecordTooLarge { bytes: bytes.len(), bytes_max };
                 return self.split_or_fail(cx, at, batch, &bytes, error, effects);
             }
@@ -507,19 +544,29 @@ impl<T> Producer<T> {
         bytes: Arc<Vec<u8>>,
         effects: &mut Effects<T>,
     ) {
+        let intent = match batch.kind.expected_offset {
+            _ if batch.needs_fence() => self.fence_intent(cx, &batch),
+            _ if self.queues[at].must_query(&batch) => Intent::Query,
+            Some(offset) => Intent::AppendAt(offset),
+            None => Intent::Append,
+        };
+        let is_fence = matches!(intent, Intent::Fence { .. });
+
         let queue = &mut self.queues[at];
         let partition = &cx.topics.partitions[at];
         let Some(link) = cx.connections[queue.connection].open_link() else { return };
         // Before the queue moves to another connection, its last batch must be acknowledged. The acknowledgment proves
         // that the broker has received all earlier batches.
         let durability = match queue.needs_confirmation(partition) {
+            _ if is_fence => Durability::QuorumDurable,
             true if !batch.kind.level.is_acknowledged() => Durability::LeaderMemory,
             _ => batch.kind.level,
         };
         let remaining_ms = batch.deadline.since(cx.now) / MILLIS;
+        let timeout_ms = remaining_ms.clamp(1, u64::from(u32::MAX)) as u32;
         let produce = Produce {
             partition: partition.id,
-            timeout_ms: remaining_ms.clamp(1, u64::from(u32::MAX)) as u32,
+            timeout_ms: if is_fence { FENCE_TIMEOUT_MS } else { timeout_ms },
             durability,
             want_stages: batch.kind.stages,
             check_delays: cx.topics[partition.topic].has_delays,
@@ -527,9 +574,7 @@ impl<T> Producer<T> {
             former: batch.earlier.named(),
             name_tag: cx.topics[partition.topic].name_tag,
         };
-        let is_query = queue.must_query(&batch);
-        let frame_bytes =
-            Produce::HEAD_BYTES + if is_query { BATCH_HEADER_BYTES } else { bytes.len() };
+        let frame_bytes = intent.frame_bytes(bytes.len());
         let end;
         let correlation;
         if durability.is_acknowledged() {
@@ -538,6 +583,7 @@ impl<T> Producer<T> {
                 batch: batch.id,
                 bytes: frame_bytes,
                 id: partition.id,
+                is_fence,
             });
             correlation = link.begin(request, cx.now.after(cx.config.request_nanos_max));
             end = link.order(correlation, frame_bytes);
@@ -553,10 +599,15 @@ impl<T> Producer<T> {
             });
         }
         link.produce_bytes += frame_bytes;
-        let bytes = match is_query {
-            true => Outgoing::frames(produce.encode_query(correlation, &bytes)),
-            false => Outgoing::produce(produce.encode_head(correlation, bytes.len()), bytes),
+        let bytes = match intent {
+            Intent::Append => {
+                Outgoing::produce(produce.encode_head(correlation, bytes.len()), bytes)
+            }
+            _ => Outgoing::frames(produce.encode_request(intent, correlation, &bytes)),
         };
+        if !batch.outcome_unknown {
+            batch.sent_to = partition.id;
+        }
         cx.counters.batches_sent += 1;
         cx.counters.batches_retried += u64::from(batch.refusal.is_some());
         cx.counters.bytes_sent += frame_bytes as u64;

@@ -14,6 +14,8 @@
 
 use std::collections::VecDeque;
 
+use corelog_protocol::ids::{Offset, PartitionId};
+
 use super::batch::{Batch, BatchState};
 use super::sequencer::Sequencer;
 use crate::Error;
@@ -41,6 +43,8 @@ pub(crate) struct Queue<T> {
     /// Id of the last batch that was in flight on a silent connection, 0 if none. See [`Self::must_query`].
     pub query_through: u64,
     pub sequencer: Sequencer,
+    /// The partition id at the latest conditional batch. The id changes if the topic is recreated.
+    conditional_partition: Option<PartitionId>,
 }
 
 impl<T> Queue<T> {
@@ -56,6 +60,7 @@ impl<T> Queue<T> {
             unconfirmed: 0,
             query_through: 0,
             sequencer: Sequencer::new(),
+            conditional_partition: None,
         }
     }
 
@@ -130,10 +135,11 @@ impl<T> Queue<T> {
         if !self.must_query(batch) && self.in_flight.iter().any(|it| self.must_query(it)) {
             return false;
         }
-        let mut unanswered = self
-            .in_flight
-            .iter()
-            .filter(|it| it.kind.level.is_acknowledged() && it.state != BatchState::Expired);
+        // A fence makes the broker forget the earlier batches, so they must have their replies first.
+        if batch.may_be_fenced() && !self.in_flight.is_empty() {
+            return false;
+        }
+        let mut unanswered = self.in_flight.iter().filter(|it| it.kind.level.is_acknowledged());
         if !batch.kind.level.is_acknowledged() {
             return unanswered.next().is_none();
         }
@@ -157,6 +163,33 @@ impl<T> Queue<T> {
         self.sequencer.begin_epoch();
     }
 
+    /// Called before each attempt. True if the batch expects an offset of an earlier topic with the same name, which the
+    /// new topic could reach too. A writer that expects offset 0 relies on no history, unless it may be stored already.
+    pub(crate) fn expects_deleted_topic(
+        &mut self,
+        batch: &Batch<T>,
+        partition: PartitionId,
+    ) -> bool {
+        let Some(expected) = batch.kind.expected_offset else { return false };
+        let previous = self.conditional_partition.replace(partition);
+        let is_recreated = batch.sent_to != partition || previous.is_some_and(|id| id != partition);
+        is_recreated && (expected > Offset(0) || batch.outcome_unknown)
+    }
+
+    /// Called when the leader has fenced the oldest batch. Neither it nor any later batch is stored, and no attempt so
+    /// far can still be appended.
+    pub(crate) fn on_fenced(&mut self) {
+        for batch in self.in_flight.iter_mut().chain(&mut self.waiting) {
+            batch.outcome_unknown = false;
+        }
+        if self.in_flight.front().is_some_and(|fenced| self.is_current(fenced)) {
+            self.begin_epoch();
+        }
+        if self.in_flight.len() == 1 {
+            self.sequencer.rotate_id_if_epochs_low();
+        }
+    }
+
     /// Whether the batch's sequence is either unset or from the current epoch. Batches from an earlier epoch must
     /// return to `waiting` first.
     fn is_current(&self, batch: &Batch<T>) -> bool {
@@ -165,10 +198,8 @@ impl<T> Queue<T> {
 
     /// Whether an earlier batch of the current epoch is still awaiting its reply or a resend.
     pub(crate) fn has_earlier(&self, id: u64) -> bool {
-        let earlier = self.in_flight.iter().take_while(|batch| batch.id != id);
-        let mut current =
-            earlier.filter(|batch| batch.sequence.is_some() && self.is_current(batch));
-        current.any(|batch| batch.state != BatchState::Expired)
+        let mut earlier = self.in_flight.iter().take_while(|batch| batch.id != id);
+        earlier.any(|batch| batch.sequence.is_some() && self.is_current(batch))
     }
 
     /// Whether the partition has a leader on another connection, to which the queue has not moved yet.

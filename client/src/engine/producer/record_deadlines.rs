@@ -49,6 +49,11 @@ impl RecordDeadlines {
         self.entries.binary_search_by_key(&position, |entry| entry.position).is_ok()
     }
 
+    /// Positions of the records whose deadline is not after this time.
+    pub(crate) fn due_by(&self, time: Monotonic) -> impl Iterator<Item = u32> {
+        self.entries.iter().filter(move |entry| entry.deadline <= time).map(|entry| entry.position)
+    }
+
     /// The first position and the length of each run of adjacent records.
     pub(crate) fn runs(&self) -> impl Iterator<Item = (u32, usize)> {
         let runs = self.entries.chunk_by(|one, next| one.position + 1 == next.position);

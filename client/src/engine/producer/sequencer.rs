@@ -152,6 +152,14 @@ impl Sequencer {
         batch.earlier.oldest_first.push(if self.is_current(current) { current } else { unused });
     }
 
+    /// Drops a producer id that has used half of its epochs. Call this only while no batch can be in doubt. Each fence
+    /// takes an epoch, and the outcome of a batch could not be resolved if the id changed while it was in flight.
+    pub(crate) fn rotate_id_if_epochs_low(&mut self) {
+        if self.epoch > PRODUCER_EPOCH_MAX / 2 {
+            (self.producer, self.epoch, self.next) = (ProducerId::NONE, 0, 0);
+        }
+    }
+
     /// Begins a new epoch, since the sequence has a gap that no batch will fill.
     pub(crate) fn begin_epoch(&mut self) {
         self.next = 0;

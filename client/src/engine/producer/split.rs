@@ -32,7 +32,9 @@ impl<T> Producer<T> {
         let parts =
             (half > 0 && !batch.outcome_unknown).then(|| split(bytes, half, |_| true)).flatten();
         let Some(parts) = parts else {
-            return self.conclude(cx, at, batch, Err(error), effects);
+            let id = batch.id;
+            self.queues[at].waiting.push_front(batch);
+            return self.fail_batch(cx, at, id, error, effects);
         };
         self.requeue_parts(at, batch, parts);
     }

@@ -36,6 +36,9 @@ pub enum AdminRequest {
     Transaction { topic: String, partition: u32, request: Box<TransactionMessage> },
     /// The lanes of a topic's partitions, from the engine's metadata. Waits until the metadata includes this partition.
     Layout { topic: String, partition: u32 },
+    /// Fetches a topic's metadata, and completes once the connections to all its leaders are open. The engine sets
+    /// `partition` to the one whose connection it is waiting for.
+    Prepare { topic: String, partition: u32 },
     /// Sends nothing, and completes at its deadline. Serves as a timer for drivers that retry requests.
     Sleep,
     /// A request about the queues of a partition. The engine fills in the partition's id.
@@ -63,7 +66,7 @@ pub enum AdminReply {
     Transaction(TransactionReply),
     /// Id and lane of each partition of a topic, indexed by partition number, and the topic's name tag.
     Layout(Vec<(PartitionId, LaneId)>, NameTag),
-    /// A group member's commit or leave has completed, or a queue worker's ack has completed.
+    /// A request without a result has completed, such as a group member's commit or a queue worker's ack.
     Done,
 }
 
@@ -138,6 +141,7 @@ impl AdminRequest {
         match self {
             Self::Offsets { topic, partition, .. }
             | Self::Layout { topic, partition }
+            | Self::Prepare { topic, partition }
             | Self::Queue { topic, partition, .. }
             | Self::Transaction { topic, partition, .. }
             | Self::DeleteRecords { topic, partition, .. } => Some((topic, *partition)),
@@ -158,6 +162,7 @@ impl AdminRequest {
             | Self::ListTopics
             | Self::Offsets { .. }
             | Self::Layout { .. }
+            | Self::Prepare { .. }
             | Self::Sleep => true,
         }
     }

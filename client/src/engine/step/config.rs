@@ -7,6 +7,7 @@ use corelog_protocol::ids::{Offset, ShardId};
 
 use super::time::MILLIS;
 use crate::engine::Credentials;
+use crate::partition::CustomPartitioner;
 use crate::{Durability, Partitioner};
 
 /// Settings of one client. Created by [`Config::new`], then changed field by field.
@@ -53,6 +54,8 @@ pub struct Config {
     pub long_poll_partitions_max: usize,
     /// The client's rack, used by consumers that do not set their own: see [`ConsumerConfig::rack`]. Default none.
     pub rack: Option<String>,
+    /// Whether the engine reports each change of a connection's state as an effect. Default false.
+    pub reports_connections: bool,
     /// Settings of the producer. Consumers have their own settings: [`ConsumerConfig`].
     pub producer: ProducerConfig,
 }
@@ -92,6 +95,8 @@ pub struct ProducerConfig {
     pub memory_bytes_max: usize,
     /// How to choose a partition for records that have neither a key nor a partition. Default sticky.
     pub partitioner: Partitioner,
+    /// The application's own choice of partitions, which takes precedence over keys. Default none.
+    pub(crate) custom_partitioner: Option<CustomPartitioner>,
     /// The simulator's planted bug: a batch is sent together with its expired records. Default false.
     pub sends_expired_records: bool,
 }
@@ -116,6 +121,7 @@ impl Config {
             topic_nanos_max: 60_000 * MILLIS,
             long_poll_partitions_max: 64,
             rack: None,
+            reports_connections: false,
             producer: ProducerConfig::default(),
         }
     }
@@ -135,6 +141,7 @@ impl Default for ProducerConfig {
             delivery_nanos_max: 30_000 * MILLIS,
             memory_bytes_max: 64 << 20,
             partitioner: Partitioner::Sticky,
+            custom_partitioner: None,
             sends_expired_records: false,
         }
     }

@@ -10,11 +10,20 @@ pub struct Counters {
     pub records_delivered: u64,
     /// Records that failed, or whose outcome is unknown.
     pub records_failed: u64,
+    /// Records that were reported with an unknown outcome. Part of `records_failed`. Each of them is later counted in one
+    /// of the next three counters.
+    pub records_unknown: u64,
+    /// Records with an unknown outcome that turned out to be stored.
+    pub records_resolved_stored: u64,
+    /// Records with an unknown outcome that turned out to be never stored.
+    pub records_resolved_never_stored: u64,
+    /// Records whose outcome cannot be determined.
+    pub records_indeterminate: u64,
     /// Batches sent, including retries.
     pub batches_sent: u64,
     /// Batches that were sent again after a failed attempt.
     pub batches_retried: u64,
-    /// Number of producer epochs that began because an abandoned batch left a gap in the sequence.
+    /// Number of producer epochs that began because a batch was fenced, or was abandoned and left a gap in the sequence.
     pub producer_epochs: u64,
     /// Records received for consumers, from leaders and followers.
     pub records_fetched: u64,

@@ -8,8 +8,8 @@ use corelog_protocol::ids::{Offset, ShardId};
 use corelog_protocol::produce::Produce;
 
 use crate::engine::step::ids::ConsumerId;
-use crate::engine::{AdminReply, FlushId, LinkId, ObjectiveReport, RequestId};
-use crate::{Durability, Error, Leader, StageTimes};
+use crate::engine::{AdminReply, Connection, FlushId, LinkId, ObjectiveReport, RequestId};
+use crate::{Durability, Error, Leader, Resolution, StageTimes};
 
 /// A connection event or a timer event.
 ///
@@ -82,12 +82,17 @@ pub enum Effect<T> {
     Delivered(Delivered<T>),
     /// A batch of records has failed, or its outcome is unknown.
     Failed(Failed<T>),
+    /// The final outcome of the records that have failed with this [`Unresolved::batch`]. A report is that of the batch's
+    /// first record.
+    OutcomeResolved { batch: u64, resolution: Resolution },
     /// Every record accepted before this flush is delivered or failed.
     Flushed { flush: FlushId },
     /// An admin request has completed.
     Answered { request: RequestId, answer: Result<AdminReply, Error> },
     /// The producer's latency objective is now missed, or met again.
     Objective(ObjectiveReport),
+    /// A connection has a new state. Only with [`Config::reports_connections`](crate::engine::Config::reports_connections).
+    ConnectionChanged(Connection),
     /// [`Engine::take`](crate::engine::Engine::take) has something for this consumer again.
     Readable { consumer: ConsumerId },
 }
@@ -182,4 +187,16 @@ pub struct Failed<T> {
     pub error: Error,
     /// The driver's tokens, in the order of the records.
     pub tokens: Vec<T>,
+    /// Set if the outcome is unknown, and [`Effect::OutcomeResolved`] will follow.
+    pub unresolved: Option<Unresolved>,
+}
+
+/// Identifies failed records until their outcome is resolved. The records of a batch may fail at different times, but
+/// are resolved together.
+#[derive(Debug)]
+pub struct Unresolved {
+    /// Identifies the batch, until it is resolved.
+    pub batch: u64,
+    /// For each token, the position of its record in the batch.
+    pub positions: Vec<u32>,
 }

@@ -22,6 +22,8 @@ pub struct Metrics {
     pub counters: Counters,
     /// Producer queue depth: the number of accepted records that have no result yet.
     pub records_queued: u64,
+    /// Number of records with an unknown outcome that are still being [resolved](crate::PendingRecord).
+    pub records_unresolved: u64,
     /// The part of the [memory budget](crate::Builder::memory_max) that is in use.
     pub bytes_queued: usize,
     /// Time from send to acknowledgment, for all delivered records. Each record is counted with the latency of the

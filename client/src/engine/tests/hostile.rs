@@ -6,6 +6,7 @@ use corelog_protocol::checksum::crc32c;
 use corelog_protocol::frame::{FRAME_HEADER_BYTES, FrameHeader, FrameKind};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::*;
+use corelog_protocol::produce::ProduceAck;
 use corelog_protocol::random::Random;
 
 use super::peer::*;
@@ -98,10 +99,14 @@ fn honest(request: &ClientRequest, random: &mut Random) -> Vec<u8> {
     let correlation = request.header.correlation;
     let mut encoder = Encoder::new();
     match request.header.kind {
-        FrameKind::Produce if random.below(4) > 0 => {
+        FrameKind::ProduceFence if random.below(2) == 0 => {
+            let fenced = ProduceAck { record_count: 0, ..ack_of(request, random.below(1000)) };
+            fenced.encode_frame(correlation).to_vec()
+        }
+        FrameKind::Produce | FrameKind::ProduceFence if random.below(4) > 0 => {
             ack_of(request, random.below(1000)).encode_frame(correlation).to_vec()
         }
-        FrameKind::Produce => {
+        FrameKind::Produce | FrameKind::ProduceFence => {
             let code = ErrorCode::ALL[random.below(ErrorCode::ALL.len() as u64 - 1) as usize];
             let error = ErrorReply::new(code, request.header.kind.to_wire(), "no");
             encoder.encode(&error, correlation).to_vec()

@@ -7,8 +7,9 @@ use corelog_protocol::message::TopicAlter;
 
 use super::peer::*;
 use crate::Durability::{LeaderDurable, None as Unanswered, QuorumDurable};
-use crate::Error;
+use crate::engine::producer::produce::BATCH_OVERHEAD_BYTES;
 use crate::engine::*;
+use crate::{Error, Resolution};
 
 fn three_in_flight() -> Config {
     let mut config = config();
@@ -19,7 +20,7 @@ fn three_in_flight() -> Config {
 
 /// Producer epoch and sequence of a produce request.
 fn sequence(request: &ClientRequest) -> (u16, u32) {
-    let header = *BatchView::parse(&request.payload).unwrap().header();
+    let header = request.batch_header();
     assert_eq!(header.producer_id != ProducerId::NONE, request.produce().durability != Unanswered);
     (header.producer_epoch, header.base_sequence)
 }
@@ -31,6 +32,24 @@ fn sequences(requests: &[ClientRequest]) -> Vec<(u16, u32)> {
 /// A connected client. The warm-up record has used sequence 0.
 fn scene() -> Scene {
     Scene::with_topic(three_in_flight(), &[0])
+}
+
+/// Refuses fence requests with this code, and batches for the gap that those leave. Returns the requests that begin the
+/// next epoch, if any follow.
+fn refuse_until_new_epoch(scene: &mut Scene, code: ErrorCode) -> Vec<ClientRequest> {
+    loop {
+        let requests = scene.requests();
+        if requests
+            .first()
+            .is_none_or(|first| first.intent().has_records() && sequence(first).1 == 0)
+        {
+            return requests;
+        }
+        for request in &requests {
+            let is_batch = request.intent().has_records();
+            scene.refuse(request, if is_batch { ErrorCode::OutOfOrder } else { code }, 0);
+        }
+    }
 }
 
 fn delivered(base: u64, token: u64) -> Report {
@@ -114,13 +133,13 @@ fn possibly_appended_batch_names_its_previous_sequence_in_the_new_epoch() {
     let requests = scene.resent();
     assert_eq!(sequences(&requests), [(0, 1), (0, 2), (0, 3)]);
     assert!(requests.iter().all(|request| request.produce().former.is_none()));
-    // The first attempt may still be appended.
+    // The first attempt may still be appended, and this broker is too old to fence it.
     scene.refuse(&requests[0], ErrorCode::InvalidBatch, 0);
     scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);
     scene.refuse(&requests[2], ErrorCode::OutOfOrder, 0);
     assert!(!Error::ConnectionLost.is_definite());
     assert_eq!(scene.reports(), [Report::failed(Error::ConnectionLost, 1)]);
-    let requests = scene.requests();
+    let requests = refuse_until_new_epoch(&mut scene, ErrorCode::Unsupported);
     assert_eq!(sequences(&requests), [(1, 0), (1, 1)]);
     let former = requests[0].produce().former.map(|former| (former.epoch, former.sequence));
     assert_eq!((former, requests[0].produce().sent_before), (Some((0, 2)), true));
@@ -149,8 +168,9 @@ fn batch_of_a_forgotten_producer_fails_and_the_next_one_continues() {
     scene.refuse(&requests[0], ErrorCode::UnknownProducer, 0);
     scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);
     assert_eq!(scene.reports(), [Report::failed(forgotten(), 1)]);
-    let requests = scene.requests();
-    assert_eq!(sequences(&requests), [(2, 0)]);
+    let requests = refuse_until_new_epoch(&mut scene, ErrorCode::UnknownProducer);
+    assert_eq!(scene.resolutions, [Resolution::Indeterminate(forgotten())]);
+    assert_eq!(sequences(&requests), [(3, 0)]);
     scene.ack(&requests[0], 1);
     assert_eq!(scene.reports(), [delivered(1, 2)]);
 }
@@ -230,10 +250,14 @@ fn batch_that_the_broker_may_have_forgotten_fails_with_unknown_outcome() {
     assert_eq!(sequences(&requests), [(1, 0)]);
     scene.refuse(&requests[0], ErrorCode::UnknownProducer, 0);
     assert_eq!(scene.reports(), [Report::failed(forgotten(), 1)]);
-    assert!(scene.requests().is_empty(), "no fourth attempt");
+    assert!(
+        refuse_until_new_epoch(&mut scene, ErrorCode::UnknownProducer).is_empty(),
+        "no fourth attempt"
+    );
+    assert_eq!(scene.resolutions, [Resolution::Indeterminate(forgotten())]);
     scene.produce("r2", 2);
-    let requests = scene.requests();
-    assert_eq!(sequences(&requests), [(2, 0)]);
+    let requests = refuse_until_new_epoch(&mut scene, ErrorCode::UnknownProducer);
+    assert_eq!(sequences(&requests), [(3, 0)]);
     assert!(!requests[0].produce().sent_before);
     scene.ack(&requests[0], 1);
     assert_eq!(scene.reports(), [delivered(1, 2)]);
@@ -250,12 +274,9 @@ fn unanswered_deadline_is_indefinite_and_later_batches_continue() {
     scene.cut();
     scene.produce("r2", 2);
     let requests = scene.resent();
-    assert_eq!(
-        sequences(&requests),
-        [(0, 2)],
-        "the answer shows whether the first batch was appended"
-    );
-    scene.refuse(&requests[0], ErrorCode::OutOfOrder, 0);
+    assert_eq!(sequences(&requests), [(0, 1), (0, 2)]);
+    scene.refuse(&requests[1], ErrorCode::OutOfOrder, 0);
+    scene.fence(&requests[0], 1);
     let requests = scene.requests();
     assert_eq!(sequences(&requests), [(1, 0)]);
     scene.ack(&requests[0], 1);
@@ -271,7 +292,7 @@ fn batch_with_unknown_outcome_fails_indefinitely_at_its_deadline() {
     scene.sleep(2_100);
     let error = Error::DeadlineExceeded { sent: true };
     assert_eq!(scene.reports(), [Report::failed(error, 1)]);
-    assert_eq!(scene.engine.memory_used(), 0);
+    assert_eq!(scene.engine.memory_used(), BATCH_OVERHEAD_BYTES, "only its header is kept");
 }
 
 #[test]

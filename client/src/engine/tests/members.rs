@@ -3,11 +3,11 @@
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    GROUP_HOMES, GROUPS_TOPIC, GroupHeartbeatReply, GroupPartition, TopicDescribe,
-    TopicDescribeReply,
+    CommittedOffset, GROUP_HOMES, GROUPS_TOPIC, GroupChanged, GroupHeartbeat, GroupHeartbeatReply,
+    GroupPartition, TopicDescribe, TopicDescribeReply,
 };
 
-use super::peer::{ClientRequest, Scene, config, topic};
+use super::peer::{ClientRequest, Scene, config, entry, topic};
 use crate::engine::ConsumerId;
 use crate::engine::group::{GroupConfig, GroupEvent, Member};
 use crate::{Error, ErrorCode};
@@ -23,8 +23,13 @@ fn joining() -> (Scene, ConsumerId, ClientRequest) {
     (scene, id, join)
 }
 
-/// Accepts connections and describes topics. Returns the request that the coordinator has received, if any.
+/// The request that the coordinator has received, if any.
 fn group_request(scene: &mut Scene) -> Option<ClientRequest> {
+    next_request(scene, &[FrameKind::GroupHeartbeat, FrameKind::GroupCommit])
+}
+
+/// Accepts connections and describes topics. Returns a request of one of these kinds, if one has arrived.
+fn next_request(scene: &mut Scene, kinds: &[FrameKind]) -> Option<ClientRequest> {
     let mut found = None;
     for _ in 0..4 {
         for request in scene.handshake() {
@@ -35,7 +40,7 @@ fn group_request(scene: &mut Scene) -> Option<ClientRequest> {
                     let topic = topic(&name, &vec![0; count]);
                     scene.answer(&request, &TopicDescribeReply { topic });
                 }
-                FrameKind::GroupHeartbeat | FrameKind::GroupCommit => found = Some(request),
+                kind if kinds.contains(&kind) => found = Some(request),
                 _ => {}
             }
         }
@@ -95,4 +100,52 @@ fn heartbeat_precedes_a_commit_after_a_lost_connection() {
     assert_eq!(first.header.kind, FrameKind::GroupHeartbeat);
     scene.answer(&first, &reply);
     assert_eq!(group_request(&mut scene).unwrap().header.kind, FrameKind::GroupCommit);
+}
+
+#[test]
+fn record_that_is_unfinished_a_minute_after_a_later_one_is_reported() {
+    let (mut scene, id, join) = joining();
+    let owned = GroupPartition {
+        id: PartitionId(100),
+        topic: "t".into(),
+        committed: Some(CommittedOffset { partition: PartitionId(100), ..Default::default() }),
+        ..Default::default()
+    };
+    let mut reply = GroupHeartbeatReply {
+        epoch: 1,
+        interval_ms: 10_000,
+        session_timeout_ms: 45_000,
+        lease_ms: 45_000,
+        assignment: Some(vec![owned]),
+        ..Default::default()
+    };
+    scene.answer(&join, &reply);
+    reply.assignment = None;
+    while act(&mut scene, id, |member| member.next_record()).is_some() {}
+    let fetch = next_request(&mut scene, &[FrameKind::Fetch]).unwrap();
+    scene.answer_fetch(&fetch, 2, &[(100, entry(100, 0, &["hangs", "quick"]))]);
+
+    let [_hung, quick] = [(); 2].map(|()| {
+        act(&mut scene, id, |member| {
+            while !matches!(member.next_record().unwrap(), GroupEvent::Data(_)) {}
+            member.hold().unwrap()
+        })
+    });
+    act(&mut scene, id, |member| member.on_done(quick));
+
+    let mut reported = Vec::new();
+    for _ in 0..7 {
+        scene.sleep(10_000);
+        while let Some(request) = group_request(&mut scene) {
+            if request.header.kind == FrameKind::GroupCommit {
+                scene.answer(&request, &GroupChanged::default());
+                continue;
+            }
+            let heartbeat = GroupHeartbeat::decode(&request.control).unwrap();
+            reported.push(heartbeat.stalled_at.map(|record| record.offset));
+            scene.answer(&request, &reply);
+        }
+    }
+    assert_eq!(reported[..4], [None; 4]);
+    assert_eq!(reported.last(), Some(&Some(Offset(0))));
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::{BatchBuilder, BatchView, NewRecord};
+use corelog_protocol::batch::{BatchBuilder, BatchHeader, BatchView, NewRecord};
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::{NameTag, *};
 use corelog_protocol::message::*;
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
-use corelog_protocol::produce::{Produce, ProduceAck};
+use corelog_protocol::produce::{Intent, Produce, ProduceAck};
 
 use crate::engine::*;
 use crate::{Durability, Error, Position, Record};
@@ -26,6 +26,7 @@ pub struct Scene {
     pub readable: u64,
     /// Names that the engine wanted resolved, in order.
     pub lookups: Vec<String>,
+    pub resolutions: Vec<crate::Resolution>,
     pub objectives: Vec<ObjectiveReport>,
     /// If set, sockets accept no bytes, so `Sent` is not reported.
     pub is_send_blocked: bool,
@@ -70,8 +71,20 @@ pub struct ClientRequest {
 
 impl ClientRequest {
     pub fn produce(&self) -> Produce {
-        assert_eq!(self.header.kind, FrameKind::Produce);
-        Produce::decode(&self.control).unwrap()
+        self.decode_produce().0
+    }
+
+    pub fn intent(&self) -> Intent {
+        self.decode_produce().1
+    }
+
+    fn decode_produce(&self) -> (Produce, Intent) {
+        assert!(self.header.kind.is_produce(), "{:?}", self.header);
+        Produce::decode_request(self.header.kind, &self.control, &self.payload).unwrap()
+    }
+
+    pub fn batch_header(&self) -> BatchHeader {
+        BatchHeader::decode(&self.payload).unwrap()
     }
 
     pub fn values(&self) -> Vec<String> {
@@ -108,6 +121,7 @@ impl Scene {
             readable: 0,
             lookups: Vec::new(),
             objectives: Vec::new(),
+            resolutions: Vec::new(),
             is_send_blocked: false,
             has_watches: false,
         }
@@ -271,6 +285,8 @@ impl Scene {
                     Effect::Resolve { name } => self.lookups.push(name),
                     Effect::Readable { .. } => self.readable += 1,
                     Effect::Objective(report) => self.objectives.push(report),
+                    Effect::OutcomeResolved { resolution, .. } => self.resolutions.push(resolution),
+                    Effect::ConnectionChanged(_) => {}
                 }
             }
         }
@@ -351,7 +367,7 @@ impl Scene {
     pub fn resent(&mut self) -> Vec<ClientRequest> {
         self.sleep(20);
         let mut requests = self.handshake();
-        requests.retain(|request| request.header.kind == FrameKind::Produce);
+        requests.retain(|request| request.header.kind.is_produce());
         requests
     }
 
@@ -367,6 +383,12 @@ impl Scene {
     pub fn ack(&mut self, request: &ClientRequest, base: u64) {
         let bytes = ack_of(request, base).encode_frame(request.header.correlation);
         self.bytes(request.link, &bytes);
+    }
+
+    /// Replies that the batch is fenced, and that the partition ends at `end`.
+    pub fn fence(&mut self, request: &ClientRequest, end: u64) {
+        let fenced = ProduceAck { record_count: 0, ..ack_of(request, end) };
+        self.bytes(request.link, &fenced.encode_frame(request.header.correlation));
     }
 
     pub fn pong(&mut self, ping: &ClientRequest) {
@@ -422,7 +444,7 @@ pub fn ack_of(request: &ClientRequest, base: u64) -> ProduceAck {
         epoch: Epoch(1),
         append_time: 1_700_000_000_123,
         partition: produce.partition,
-        record_count: BatchView::parse(&request.payload).unwrap().header().record_count,
+        record_count: request.batch_header().record_count,
         level: produce.durability,
         stages: None,
     }

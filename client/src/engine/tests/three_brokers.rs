@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use corelog_protocol::ErrorCode;
-use corelog_protocol::batch::BatchView;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::*;
 use corelog_protocol::message::*;
@@ -249,17 +248,17 @@ impl ThreeBrokers {
             FrameKind::TopicDelete => {
                 self.scene.answer(&request, &TopicDeleteReply { id: TopicId(1) })
             }
-            FrameKind::Produce | FrameKind::Offsets if leader != id => {
+            FrameKind::Produce | FrameKind::ProduceFence | FrameKind::Offsets if leader != id => {
                 self.scene.refuse(&request, ErrorCode::NotLeader, 0);
             }
             FrameKind::Offsets => {
                 let end = self.values().len() as u64;
                 self.scene.answer(&request, &offsets(100, 0, end));
             }
-            FrameKind::Produce if self.truth.leader != id => {
+            FrameKind::Produce | FrameKind::ProduceFence if self.truth.leader != id => {
                 self.broker(id).unanswered.push(request)
             }
-            FrameKind::Produce => self.append(&request),
+            FrameKind::Produce | FrameKind::ProduceFence => self.append(&request),
             FrameKind::Fetch
                 if leader != id
                     && request.fetch().any_replica
@@ -305,26 +304,36 @@ impl ThreeBrokers {
     }
 
     fn append(&mut self, request: &ClientRequest) {
-        let header = *BatchView::parse(&request.payload).unwrap().header();
+        let header = request.batch_header();
         let id = header.producer_id.0;
         let has_id = header.producer_id != corelog_protocol::ids::ProducerId::NONE;
         let sequence = (id, header.producer_epoch, header.base_sequence);
         let former = request.produce().former.map(|former| (id, former.epoch, former.sequence));
         let known = self.log.iter().find(|it| {
-            has_id && (it.sequence == sequence || former.is_some_and(|at| it.sequence == at))
+            let is_fence = it.values.is_empty();
+            has_id && !is_fence && (it.sequence == sequence || former == Some(it.sequence))
         });
         let base = match known {
             Some(known) => {
                 assert!(request.produce().sent_before, "a duplicate must be marked as sent before");
-                assert_eq!(known.values, request.values());
+                assert!(!request.intent().has_records() || known.values == request.values());
                 known.base
+            }
+            None if !request.intent().has_records() => {
+                // Like a real leader, remember the fence as an empty first batch of the next epoch.
+                let (sequence, base) = ((id, sequence.1 + 1, 0), self.values().len() as u64);
+                self.log.push(AppendedBatch { sequence, values: Vec::new(), base });
+                if !self.drops_acks {
+                    self.scene.fence(request, base);
+                }
+                return;
             }
             None => {
                 let last = self.log.iter().rev().find(|it| has_id && it.sequence.0 == id);
                 let next = last.map_or(0, |last| last.sequence.2 + last.values.len() as u32);
                 let epoch = last.map_or(0, |last| last.sequence.1);
                 let is_first = sequence.1 > epoch && sequence.2 == 0;
-                if has_id && sequence.1 < epoch {
+                if has_id && sequence.1 < epoch && next > 0 {
                     self.scene.refuse(request, ErrorCode::ProducerFenced, 0);
                     return;
                 }

@@ -72,6 +72,9 @@ impl<D: Driver> Parts<D> {
                 "a record in a transaction has no deadline of its own",
             ));
         }
+        if record.expected_offset.is_some() {
+            return Err(Error::InvalidRecord("a record in a transaction cannot expect an offset"));
+        }
         let mut delays = Delays::default();
         delays.add(record.headers.iter().copied());
         if delays.has_invalid {
@@ -118,9 +121,20 @@ impl<D: Driver> Parts<D> {
         }
         (self.jobs_taken, self.bytes) = (self.jobs.len(), 0);
         let mut topics = Vec::new();
-        for (topic, records) in std::mem::take(&mut self.records) {
+        let partitioner = requests
+            .driver()
+            .with_engine(|engine, _, _| engine.producer_config().custom_partitioner.clone());
+        for (topic, mut records) in std::mem::take(&mut self.records) {
             let highest = records.iter().filter_map(|record| record.partition).max();
             let (layout, name_tag) = requests.layout(&topic, highest.unwrap_or(0)).await?;
+            if let Some(partitioner) = &partitioner {
+                for record in records.iter_mut().filter(|record| record.partition.is_none()) {
+                    let count = layout.len() as u32;
+                    record.partition =
+                        record.borrow(|new| partitioner.choose(&topic, new, count))?;
+                }
+            }
+
             // Handle the records with a fixed partition first, because they determine the lanes. Keyless records are
             // handled below.
             for number in records.iter().filter_map(|record| record.fixed_partition(layout.len())) {
@@ -165,11 +179,15 @@ impl OwnedRecord {
     }
 
     pub fn push_to(&self, batch: &mut BatchBuilder) -> Result<(), PushError> {
+        self.borrow(|record| batch.push(record))
+    }
+
+    fn borrow<R>(&self, read: impl FnOnce(&NewRecord<'_>) -> R) -> R {
         let headers = self.headers.iter();
         let headers: Vec<_> =
             headers.map(|(name, value)| Header { name, value: value.as_deref() }).collect();
         let (key, value) = (self.key.as_deref(), self.value.as_deref());
-        batch.push(&NewRecord { timestamp: self.timestamp, key, value, headers: &headers })
+        read(&NewRecord { timestamp: self.timestamp, key, value, headers: &headers })
     }
 }
 

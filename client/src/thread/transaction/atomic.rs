@@ -58,7 +58,7 @@ impl AtomicWrite {
     /// unknown.
     ///
     /// # Errors
-    /// Each variant of [`TransactionError`] says whether the write took effect. The cause of an abort may be a refusal
+    /// Each variant of [`TransactionError`] says whether the write took effect. The cause may be a refusal
     /// with `NotOneLane` or `LeaseEnded`, or [`InvalidArgument`](crate::Error::InvalidArgument) if the parts exceed one
     /// frame.
     pub async fn commit(self) -> Result<(), TransactionError> {

@@ -41,10 +41,10 @@ impl Transaction<'_> {
     /// replaces the offsets of an earlier call. After any abort, call [`Membership::rewind_to_committed`] before the
     /// next transaction.
     ///
-    /// The commit fails with [`TransactionError::Aborted`] in these cases:
+    /// The commit ends with [`TransactionError::Aborted`] if the consumer has returned records from a partition, and then
+    /// lost or released the partition before they were committed. It ends with [`TransactionError::Failed`] in these
+    /// cases:
     /// - The consumer does not use [`Commits::Manual`](crate::group::Commits::Manual).
-    /// - The consumer has returned records from a partition, and then lost or released the partition before they were
-    ///   committed.
     /// - A transaction with the consumer's offsets has failed, and the consumer has not been rewound since.
     /// - The transaction already contains another consumer's offsets.
     pub fn commit_offsets(&mut self, consumer: &Membership) -> &mut Self {
@@ -69,7 +69,8 @@ impl Transaction<'_> {
         Arc::clone(self.logic.driver()).block_on(self.flush())
     }
 
-    /// Stores all parts, and commits them. Each of the two steps is retried for up to the client's delivery timeout.
+    /// Stores all parts, and commits them. Each of the two steps is retried for up to the client's delivery timeout, but
+    /// not beyond the deadline of a [shutdown](crate::Client::begin_shutdown).
     ///
     /// A canceled call leaves the outcome unknown. The producer's next transaction first waits for that outcome.
     ///

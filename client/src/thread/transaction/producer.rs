@@ -9,20 +9,27 @@ use crate::thread::{AsyncClient, Client, Inner};
 
 /// Runs transactions under a transactional id, one after the other.
 ///
-/// This loop turns each order into exactly one invoice, despite crashes and rebalances:
+/// This loop turns each order into exactly one invoice, despite crashes and rebalances. It rides out outages, ends with an
+/// error that no retry can cure, and returns within the close timeout of Ctrl-C:
 ///
 /// ```no_run
 /// use corelog::group::{Commits, GroupConfig};
 /// use corelog::transaction::TransactionError;
-/// use corelog::{Builder, Record};
+/// use corelog::{Builder, Error, Record};
 ///
 /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// let client = Builder::from_env().connect_async().await?;
+/// tokio::spawn(client.begin_shutdown_on(tokio::signal::ctrl_c()));
+///
 /// let mut producer = client.transactional("billing-3").await?;
 /// let config = GroupConfig::new("billing", ["orders"]).commits(Commits::Manual);
 /// let mut consumer = client.join(config)?;
 /// loop {
-///     let orders = consumer.recv_batch().await?;
+///     let orders = match consumer.recv_batch().await {
+///         Err(end) if end.error == Error::Closed => break,
+///         Err(outage) if outage.error.may_retry() => continue,
+///         orders => orders?,
+///     };
 ///     let mut transaction = producer.begin();
 ///     for order in orders.records() {
 ///         transaction.send(&Record::to("invoices").value(order.value.unwrap_or_default()))?;
@@ -37,6 +44,7 @@ use crate::thread::{AsyncClient, Client, Inner};
 ///         outcome => outcome?,
 ///     }
 /// }
+/// Ok(client.close().await?)
 /// # }
 /// ```
 #[derive(Debug)]

@@ -99,6 +99,16 @@ impl GroupHandler<'_> {
             self.group.rebalance = Rebalance::Due;
         }
 
+        if let Some(record) = request.stalled_at
+            && self.member(&id).owned.contains_key(&record.partition)
+        {
+            self.group.setbacks.on_unfinished(
+                self.cx.now.monotonic,
+                record.partition,
+                record.offset,
+            );
+        }
+
         // A heartbeat that omits the list of partitions releases nothing.
         let reported =
             request.owned.unwrap_or_else(|| self.member(&id).owned.keys().copied().collect());

@@ -224,16 +224,24 @@ impl Coordinator {
         }
     }
 
-    /// Finishes replay. Every member gets a full session timeout plus `grace` to find its new coordinator.
+    /// Finishes replay. Every member gets `grace` to find its new coordinator, on top of its usual timeout.
+    ///
+    /// A native member has lost its connection to the old coordinator, so that timeout is its reconnect grace period.
+    /// Kafka clients do not stop reading without a coordinator, and get a full session timeout.
     pub fn start(&mut self, cx: &Context<'_>, grace: Nanos) {
         let now = cx.now.monotonic;
         for name in self.active.clone() {
             self.change(&name, |group| {
                 for member in group.members.values_mut() {
                     let timing = Timing::of(&member.registration, cx);
-                    member.session_deadline = now + timing.session + grace;
+                    let mut timeout = timing.session;
+                    if member.registration.kafka.is_none() && !member.registration.is_away {
+                        (timeout, member.contact) = (timing.lease, state::Contact::Closed);
+                    }
+                    member.session_deadline = now + timeout + grace;
                     member.late_at = Some(now + timing.interval + grace);
                 }
+                group.deadline_min = Some(now);
                 group.classic.start(now, now + grace);
             });
         }

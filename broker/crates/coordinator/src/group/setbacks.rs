@@ -1,8 +1,8 @@
 //! A group's recent failures, which appear in its description and in the health checks. The failures are not durable,
 //! so a new coordinator starts with none.
 //!
-//! A standstill is an offset at which a partition's owners keep getting removed. It ends when a commit moves past that
-//! offset.
+//! A standstill is an offset at which a partition's owners keep getting removed, or whose record the owner does not
+//! finish. It ends when a commit moves past that offset.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,8 @@ const REMEMBERED: Nanos = Nanos::from_secs(600);
 /// The interval between scans for old failures. A scan can take a long time, because a group may have a failure for
 /// each of its partitions.
 const FORGET_INTERVAL: Nanos = Nanos::from_secs(1);
+/// An unfinished record is forgotten once its member has not reported it for this long.
+const UNFINISHED_REMEMBERED: Nanos = Nanos::from_secs(15);
 /// Estimated heap bytes for the failures in one partition.
 const FAILURES_BYTES: usize = 64;
 
@@ -84,6 +86,7 @@ impl Removal {
 #[derive(Debug, Default)]
 pub struct Setbacks {
     failures: BTreeMap<PartitionId, Failures>,
+    unfinished: Option<Unfinished>,
     loss: Option<Loss>,
     next_search_at: Monotonic,
 }
@@ -94,6 +97,14 @@ struct Failures {
     offset: Offset,
     count: u32,
     latest: Removal,
+    forget_at: Monotonic,
+}
+
+/// A record that holds back its partition's commits, according to the partition's owner.
+#[derive(Clone, Copy, Debug)]
+struct Unfinished {
+    partition: PartitionId,
+    offset: Offset,
     forget_at: Monotonic,
 }
 
@@ -126,7 +137,16 @@ impl Setbacks {
         self.failures.insert(partition, Failures { offset, count, latest: removal, forget_at });
     }
 
+    /// Called for each heartbeat that reports an unfinished record. If several members do, the first one is kept.
+    pub fn on_unfinished(&mut self, now: Monotonic, partition: PartitionId, offset: Offset) {
+        if self.unfinished.is_none_or(|known| known.partition == partition) {
+            let forget_at = now + UNFINISHED_REMEMBERED;
+            self.unfinished = Some(Unfinished { partition, offset, forget_at });
+        }
+    }
+
     pub fn on_committed(&mut self, partition: PartitionId, offset: Offset) {
+        self.unfinished.take_if(|record| record.partition == partition && record.offset < offset);
         if self.failures.get(&partition).is_some_and(|failures| failures.offset < offset) {
             self.failures.remove(&partition);
         }
@@ -168,11 +188,27 @@ impl Setbacks {
         self.failures.retain(|partition, failures| {
             now < failures.forget_at && !metadata.is_deleted(*partition)
         });
+        self.unfinished.take_if(|record| record.forget_at <= now);
         self.loss.take_if(|loss| loss.forget_at <= now);
     }
 
-    /// The standstill with the most removals.
+    /// The standstill with the most removals, or else an unfinished record.
     pub fn standstill(&self, metadata: &State) -> Option<GroupStandstill> {
+        self.repeated_removals(metadata).or_else(|| {
+            let Unfinished { partition, offset, .. } = self.unfinished?;
+            let named = topics::name_partition(metadata, partition)?;
+            let reason = "the application has finished later records, but not this one".into();
+            Some(GroupStandstill {
+                topic: named.topic,
+                index: named.index,
+                offset,
+                removals: 0,
+                reason,
+            })
+        })
+    }
+
+    fn repeated_removals(&self, metadata: &State) -> Option<GroupStandstill> {
         let repeated = self
             .failures
             .iter()

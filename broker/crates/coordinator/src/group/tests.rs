@@ -313,3 +313,33 @@ fn offset_of_a_topic_expires_a_retention_period_after_the_live_group_has_left_it
         [1, 1, 0]
     );
 }
+
+#[test]
+fn member_that_does_not_reconnect_after_a_restart_loses_its_partitions_within_seconds() {
+    let mut scene = Scene::new();
+    let [mut living, _gone] = scene.stable(["a", "b"]);
+    scene.start();
+    while scene.beat(&mut living).is_ok() && owned(&living).len() < 6 {
+        scene.ms += 500;
+    }
+    assert_eq!((scene.ms, owned(&living).len()), (3_000, 6));
+}
+
+#[test]
+fn unfinished_record_is_a_standstill_until_a_commit_passes_it() {
+    let mut scene = Scene::new();
+    let [mut owner] = scene.stable(["a"]);
+    let partition = owned(&owner)[0];
+    let at = |offset| CommittedOffset { partition, offset: Offset(offset), ..Default::default() };
+    owner.stalled_at = Some(at(7));
+    scene.beat(&mut owner).unwrap();
+
+    for (committed, expected) in [(7, Some((Offset(7), 0))), (8, None)] {
+        let offsets = vec![at(committed)];
+        let commit =
+            GroupCommit { group: "g".into(), member: "a".into(), epoch: owner.epoch, offsets };
+        scene.ask(GroupRequest::Commit(commit)).unwrap();
+        let standstill = scene.coordinator.groups["g"].setbacks.standstill(&scene.metadata);
+        assert_eq!(standstill.map(|found| (found.offset, found.removals)), expected);
+    }
+}

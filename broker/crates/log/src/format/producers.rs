@@ -37,7 +37,7 @@ pub const fn with_overdraft(count_max: usize) -> usize {
     count_max + count_max / 8
 }
 
-/// An appended batch, as remembered for its producer.
+/// An appended batch, as remembered for its producer. A fence is remembered as a batch without records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct KnownBatch {
     pub sequence: u32,
@@ -210,7 +210,7 @@ impl Pair {
         }
 
         let is_possible = |batch: KnownBatch| {
-            batch.record_count > 0
+            (batch.record_count > 0 || batch.sequence == 0)
                 && batch.base_offset.0.max(batch.lsn.0) <= POSITION_MAX
                 && batch.epoch.0 < EPOCH_END
         };

@@ -65,6 +65,9 @@ pub enum TransactionEntry {
     /// Identifies the sender of an idempotent producer's next batch. This has nothing to do with transactions, and
     /// merely reuses their entry kind.
     Owner(PairOwner),
+    /// Ends an epoch of an idempotent producer in a partition, so that its batches that are still in transit are
+    /// refused. Like `Owner`, this only reuses the entry kind. Written from cluster version 5 on.
+    Fence { partition: PartitionId, producer: ProducerEpoch },
 }
 
 /// A transaction between its `Join` and its `Done`.
@@ -187,6 +190,7 @@ variants!(TransactionEntry {
     3 => End { producer, number, outcome, decided_end },
     4 => Done { producer },
     5 => Owner(pair),
+    6 => Fence { partition, producer },
 });
 fields!(LaneTransaction {
     producer, number, deadline, outcome(read_optional, write_optional), spans, states, owner(unknown, skip)

@@ -274,7 +274,7 @@ impl LogReplay {
         // treat each entry as committed immediately.
         self.transactions.on_committed(Lsn(u64::MAX));
 
-        self.producers.on_entry(header, body.unwrap_or_default());
+        self.producers.on_entry(header, body.unwrap_or_default(), &self.transactions);
         if header.kind == EntryKind::Batch {
             self.note_producer(header, body);
         }

@@ -199,7 +199,7 @@ impl Appender<'_> {
         let body = group.body(memory, header, start);
         self.tail.transactions.on_entry(header, body);
         let Some(at) = at else {
-            self.producers.on_entry(header, body);
+            self.producers.on_entry(header, body, &self.tail.transactions);
             if is_replayed_to_shard(header) {
                 active.replay_end = header.lsn.0 + 1;
             }

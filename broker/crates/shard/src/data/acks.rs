@@ -93,6 +93,18 @@ impl ProduceHandler<'_> {
         self.acknowledge_now(cx, lane, new, &pending, reached);
     }
 
+    /// Tells a producer that its batch is fenced, once the fence is committed. The reply counts no records.
+    pub(super) fn acknowledge_fence(
+        &mut self,
+        cx: &Cx<'_>,
+        lane: LaneIndex,
+        new: &NewBatch,
+        fence: &Appended,
+    ) {
+        let pending = new_pending_ack(new, fence, 0, cx.now.monotonic);
+        self.lanes[lane].push_pending(PendingAck { record_count: 0, ..pending });
+    }
+
     fn acknowledge_now(
         &mut self,
         cx: &mut Cx<'_>,

@@ -5,6 +5,7 @@ pub mod assignment;
 mod backlog_search;
 pub mod cuts;
 pub mod delete_records;
+mod fence;
 pub mod fetch;
 mod forwarded;
 pub mod offsets;

@@ -24,10 +24,11 @@ use corelog_log::{AppendError, Body, DedupResult, Log, NewEntry, ProducerInfo, T
 use corelog_protocol::access::ResourceKind;
 use corelog_protocol::batch::{BatchError, set_max_timestamp};
 use corelog_protocol::entry::EntryKind;
-use corelog_protocol::produce::Produce;
+use corelog_protocol::produce::{Intent, Produce};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_replica::Leader;
 
+use super::fence::check_conditional;
 use super::fetch::Fetches;
 use super::sequences::{self, deduplicate, may_begin_anywhere};
 use super::transactions::{Participants, open_transaction, require_room};
@@ -73,7 +74,7 @@ struct Arrival {
     caller: Caller,
     lane: LaneIndex,
     produce: Produce,
-    is_query: bool,
+    intent: Intent,
     dialect: Dialect,
 }
 
@@ -100,7 +101,7 @@ impl ProduceHandler<'_> {
         sender: &Subject,
         request: ProduceRequest,
     ) -> Flow {
-        let ProduceRequest { header: produce, is_query, dialect, batch } = request;
+        let ProduceRequest { header: produce, intent, dialect, batch } = request;
         let lane = match self.partitions.get(produce.partition) {
             Some(found) if found.rules().accepts(produce.name_tag) => found.lane(),
             found => {
@@ -111,7 +112,7 @@ impl ProduceHandler<'_> {
             }
         };
 
-        let arrival = Arrival { caller, lane, produce, is_query, dialect };
+        let arrival = Arrival { caller, lane, produce, intent, dialect };
         let outcome = match batch {
             Batch::Received { piece, first_byte_at, last_byte_at } => {
                 self.on_received(cx, arrival, piece, first_byte_at, last_byte_at)
@@ -143,7 +144,7 @@ impl ProduceHandler<'_> {
         first_byte_at: Monotonic,
         received_at: Monotonic,
     ) -> Result<(), NotAppended> {
-        let Arrival { caller, lane, produce, is_query, dialect } = arrival;
+        let Arrival { caller, lane, produce, intent, dialect } = arrival;
 
         // Check admission before validating the batch. A batch that has to wait is dispatched again, and should not be
         // validated each time.
@@ -152,7 +153,7 @@ impl ProduceHandler<'_> {
         self.admit_to_window(cx, lane, caller, &produce, batch, is_bulk)?;
 
         let bytes = cx.memory.piece(batch);
-        let checked = CheckedBatch::of_request(dialect, is_query, produce.partition, bytes)
+        let checked = CheckedBatch::of_request(dialect, intent, produce.partition, bytes)
             .map_err(|error| batch_refusal(cx, dialect, error))?;
 
         let socket_ns = saturating_ns(received_at - first_byte_at);
@@ -200,8 +201,8 @@ impl ProduceHandler<'_> {
         bytes: Vec<u8>,
         sender: &Subject,
     ) -> Result<(), NotAppended> {
-        let Arrival { caller, lane, produce, is_query, dialect } = arrival;
-        let checked = CheckedBatch::of_forwarded(is_query, produce.partition, &bytes)
+        let Arrival { caller, lane, produce, intent, dialect } = arrival;
+        let checked = CheckedBatch::of_forwarded(intent, produce.partition, &bytes)
             .map_err(|error| batch_refusal(cx, dialect, error))?;
 
         // The batch needs memory twice: one copy waits in the queue, and the write group needs another. The sending
@@ -373,9 +374,16 @@ impl ProduceHandler<'_> {
         new: &NewBatch,
     ) -> Result<(), NotAppended> {
         let NewBatch { produce, dialect, checked, batch, .. } = *new;
-        let CheckedBatch { record_count, producer, is_query, is_transactional } = checked;
+        let CheckedBatch { record_count, producer, intent, is_transactional } = checked;
 
         self.check_lane(cx, lane, new)?;
+        match intent {
+            Intent::Append | Intent::Query => {}
+            Intent::AppendAt(_) => check_conditional(cx, new)?,
+            Intent::Fence { is_old } => return self.resolve(cx, lane, new, is_old),
+        }
+
+        let is_query = intent == Intent::Query;
         let found = self.partitions.get(produce.partition);
         let partition_at = found.map_or(0, |found| found.log_index());
 
@@ -425,6 +433,12 @@ impl ProduceHandler<'_> {
         if let Some(refusal) = cx.disk_quota_refusal(produce.partition) {
             cx.counters.quota_disk_refusals += 1;
             return Err(NotAppended::Refused(refusal));
+        }
+        // The offset is checked after deduplication, so that the retry of a stored batch is acknowledged.
+        if let Intent::AppendAt(expected) = intent
+            && !self.ends_at(lane, produce.partition, expected)
+        {
+            return self.fence(cx, lane, new);
         }
         let has_waiters = found.is_some_and(|found| found.has_consumers());
         let is_plain = dialect == Dialect::Native
@@ -495,7 +509,7 @@ impl ProduceHandler<'_> {
     }
 
     #[inline(never)]
-    fn announce_owner(
+    pub(super) fn announce_owner(
         &mut self,
         cx: &mut Cx<'_>,
         lane: LaneIndex,
@@ -563,7 +577,7 @@ impl ProduceHandler<'_> {
         self.append_entry(cx, lane, new, NewEntry { body, producer, ..entry })
     }
 
-    fn on_append_error(&mut self, lane: LaneIndex, error: AppendError) -> NotAppended {
+    pub(super) fn on_append_error(&mut self, lane: LaneIndex, error: AppendError) -> NotAppended {
         if error != AppendError::Busy {
             return NotAppended::Refused(append_refusal(error));
         }
@@ -601,7 +615,11 @@ impl ProduceHandler<'_> {
 
 /// The number that identifies the producer's open transaction in the lane. Another principal's transaction is ignored.
 #[inline(always)]
-fn open_number(log: &Log, batch: &ProducerInfo, sender: &Account) -> Option<TransactionNumber> {
+pub(super) fn open_number(
+    log: &Log,
+    batch: &ProducerInfo,
+    sender: &Account,
+) -> Option<TransactionNumber> {
     let unfinished = log.transactions().get(batch.producer)?;
     let is_own = !is_foreign(&unfinished.owner, sender);
     (is_own && unfinished.outcome.is_none()).then_some(unfinished.number)
@@ -642,7 +660,7 @@ pub(crate) fn copy_for_forwarding(
 ) -> Result<(), Refusal> {
     let Request::Produce(ProduceRequest {
         header,
-        is_query,
+        intent,
         dialect,
         batch: Batch::Received { piece, .. },
     }) = **allowed
@@ -652,7 +670,7 @@ pub(crate) fn copy_for_forwarding(
     if piece.len as usize > storable_bytes_max(cx.config) {
         return Err(BATCH_TOO_LARGE);
     }
-    CheckedBatch::of_request(dialect, is_query, header.partition, cx.memory.piece(piece))
+    CheckedBatch::of_request(dialect, intent, header.partition, cx.memory.piece(piece))
         .map_err(|error| batch_refusal(cx, dialect, error))?;
     allowed.set_batch_copy(cx.memory.piece(piece).to_vec(), sender());
     Ok(())
@@ -673,7 +691,7 @@ pub(super) fn batch_refusal(cx: &mut Cx<'_>, dialect: Dialect, error: BatchError
 pub(super) const EXPIRED: Refusal =
     Refusal::new(ErrorCode::Expired, "the deadline passed before the batch was appended");
 
-const OUTSIDE_TRANSACTION: Refusal = Refusal::new(
+pub(super) const OUTSIDE_TRANSACTION: Refusal = Refusal::new(
     ErrorCode::InvalidTransactionState,
     "the producer has an open transaction, and the batch is not transactional",
 );

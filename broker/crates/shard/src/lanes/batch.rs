@@ -12,7 +12,7 @@ use corelog_log::ProducerInfo;
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchError, BatchView};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::produce::Produce;
+use corelog_protocol::produce::{Intent, Produce};
 
 /// Values from a batch that passed all checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -20,8 +20,7 @@ pub struct CheckedBatch {
     pub record_count: u32,
     /// Producer id, epoch and sequence. `None` for a batch without a producer id.
     pub producer: Option<ProducerInfo>,
-    /// Whether only the header was sent, as a query. Such a batch may be acknowledged, but is never appended.
-    pub is_query: bool,
+    pub intent: Intent,
     pub is_transactional: bool,
 }
 
@@ -30,7 +29,12 @@ impl CheckedBatch {
     ///
     /// # Errors
     /// The first rule that the batch violates.
-    fn check(dialect: Dialect, partition: PartitionId, bytes: &[u8]) -> Result<Self, BatchError> {
+    fn check(
+        dialect: Dialect,
+        intent: Intent,
+        partition: PartitionId,
+        bytes: &[u8],
+    ) -> Result<Self, BatchError> {
         let batch = BatchView::check_header(bytes)?;
         if !is_planted(Bug::BodyChecksumNotChecked) {
             batch.check_crc()?;
@@ -39,7 +43,7 @@ impl CheckedBatch {
             Dialect::Native => batch.check_produced()?,
             Dialect::Kafka { .. } => batch.header().check_produced()?,
         }
-        Ok(Self::of_view(partition, &batch))
+        Ok(Self::of_view(intent, partition, &batch))
     }
 
     /// Checks the payload of a produce request. A query with an invalid header causes no error. It simply matches no
@@ -50,16 +54,16 @@ impl CheckedBatch {
     #[inline]
     pub fn of_request(
         dialect: Dialect,
-        is_query: bool,
+        intent: Intent,
         partition: PartitionId,
         payload: &[u8],
     ) -> Result<Self, BatchError> {
-        if !is_query {
+        if intent.has_records() {
             // Damage in transit may also break the header. The producer must then retry, as after any wrong checksum.
-            return Self::check(dialect, partition, payload)
+            return Self::check(dialect, intent, partition, payload)
                 .map_err(|error| wrong_checksum(payload).unwrap_or(error));
         }
-        Ok(Self::of_query(partition, payload))
+        Ok(Self::of_header(intent, partition, payload))
     }
 
     /// Reads the header of a payload that another shard has checked.
@@ -67,33 +71,33 @@ impl CheckedBatch {
     /// # Errors
     /// The header is invalid. The other shard should already have detected this.
     pub fn of_forwarded(
-        is_query: bool,
+        intent: Intent,
         partition: PartitionId,
         payload: &[u8],
     ) -> Result<Self, BatchError> {
-        match is_query {
-            true => Ok(Self::of_query(partition, payload)),
-            false => Ok(Self::of_view(partition, &BatchView::check_header(payload)?)),
+        match intent.has_records() {
+            true => Ok(Self::of_view(intent, partition, &BatchView::check_header(payload)?)),
+            false => Ok(Self::of_header(intent, partition, payload)),
         }
     }
 
-    fn of_view(partition: PartitionId, batch: &BatchView<'_>) -> Self {
+    fn of_view(intent: Intent, partition: PartitionId, batch: &BatchView<'_>) -> Self {
         let header = batch.header();
         let producer = ProducerInfo::of(partition, header, batch.stored_crc());
         Self {
             record_count: header.record_count,
             producer,
-            is_query: false,
+            intent,
             is_transactional: header.flags.is_transactional(),
         }
     }
 
-    fn of_query(partition: PartitionId, header: &[u8]) -> Self {
+    fn of_header(intent: Intent, partition: PartitionId, header: &[u8]) -> Self {
         let producer = ProducerInfo::read(partition, header);
         Self {
             record_count: producer.map_or(0, |producer| producer.record_count),
             producer,
-            is_query: true,
+            intent,
             is_transactional: false,
         }
     }

@@ -76,6 +76,10 @@ counters! {
     writes_paced,
     batches_invalid,
     batches_duplicate,
+    /// Batches with an unknown outcome that were resolved as never stored.
+    batches_fenced,
+    /// Conditional batches that did not get their expected offset.
+    batches_offset_mismatch,
     batches_out_of_sequence,
     /// Batches from Kafka clients that were appended although the lane may have forgotten their producer. Each may be a
     /// duplicate.

@@ -308,7 +308,7 @@ impl Receiver<'_> {
                 session.borrowed.set_claim(Claim::None);
                 unparsed.used += rest;
                 send_refusal(cx, self.sessions, conn, ticket_of(&header), OVERLOADED);
-                if header.kind == FrameKind::Produce {
+                if matches!(header.kind, FrameKind::Produce | FrameKind::ProduceAt) {
                     return NextFrame::BatchRefused { bytes: header.payload_len };
                 }
                 continue;

@@ -102,6 +102,7 @@ fn planted_bugs_of_access_control_are_caught() {
 #[test]
 fn planted_bugs_of_the_client_are_caught() {
     catch_all(Bug::CLIENT);
+    catch_all(Bug::OUTCOMES);
 }
 
 fn catch_all(bugs: &[Bug]) {

@@ -6,47 +6,40 @@ use corelog_protocol::Durability;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::produce::Produce;
+use corelog_protocol::produce::{Intent, Produce};
 
 use crate::trace::{Checked, Violation};
 
 /// A client's request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Request {
-    Produce { partition: PartitionId, durability: Durability, body_crc: u32, record_count: u32 },
+    Produce {
+        partition: PartitionId,
+        durability: Durability,
+        body_crc: u32,
+        record_count: u32,
+        may_be_fenced: bool,
+    },
     Other(FrameKind),
 }
 
 impl Request {
     pub fn read(header: &FrameHeader, frame: &[u8]) -> Self {
         let produce = || {
-            let control = header.control(frame).ok()?;
-            let produce = Produce::decode(control).ok()?;
-            if header.kind == FrameKind::ProduceQuery {
-                let Produce { partition, durability, .. } = produce;
-                let batch =
-                    corelog_log::ProducerInfo::read(partition, header.payload(frame).ok()?)?;
-                return Some(Request::Produce {
-                    partition,
-                    durability,
-                    body_crc: batch.crc,
-                    record_count: batch.record_count,
-                });
-            }
-            let batch = BatchView::check_header(header.payload(frame).ok()?).ok()?;
-            Some(Request::Produce {
-                partition: produce.partition,
-                durability: produce.durability,
-                body_crc: batch.stored_crc(),
-                record_count: batch.header().record_count,
-            })
+            let (control, payload) = (header.control(frame).ok()?, header.payload(frame).ok()?);
+            let (produce, intent) = Produce::decode_request(header.kind, control, payload).ok()?;
+            let Produce { partition, durability, .. } = produce;
+            let (body_crc, record_count) = if intent.has_records() {
+                let batch = BatchView::check_header(payload).ok()?;
+                (batch.stored_crc(), batch.header().record_count)
+            } else {
+                let batch = corelog_log::ProducerInfo::read(partition, payload)?;
+                (batch.crc, batch.record_count)
+            };
+            let may_be_fenced = matches!(intent, Intent::AppendAt(_) | Intent::Fence { .. });
+            Some(Request::Produce { partition, durability, body_crc, record_count, may_be_fenced })
         };
-        match header.kind {
-            FrameKind::Produce | FrameKind::ProduceQuery => {
-                produce().unwrap_or(Request::Other(header.kind))
-            }
-            kind => Request::Other(kind),
-        }
+        header.kind.is_produce().then(produce).flatten().unwrap_or(Request::Other(header.kind))
     }
 
     fn needs_answer(&self) -> bool {

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 
 use corelog_protocol::batch::BatchView;
-use corelog_protocol::produce::Produce;
+use corelog_protocol::frame::FrameHeader;
 
 use super::record::{RecordId, record_ids};
 use crate::trace::{Checked, Violation};
@@ -35,7 +35,9 @@ impl DeadlineCheck {
 
     /// Called when the last byte of this request has been written to the client's socket.
     pub fn on_request_left(&mut self, request: &[u8], now: u64) -> Checked {
-        let bytes = request.get(Produce::HEAD_BYTES..).filter(|_| !self.records.is_empty());
+        let header =
+            FrameHeader::decode(request, u32::MAX).ok().filter(|_| !self.records.is_empty());
+        let bytes = header.and_then(|header| header.payload(request).ok());
         let Some(Ok(batch)) = bytes.map(BatchView::check_header) else { return Ok(()) };
         for (_, id) in record_ids(&batch) {
             let Some(record) = self.records.get_mut(&id) else { continue };

@@ -231,6 +231,19 @@ impl History {
         }
     }
 
+    /// Called before a record with an unknown outcome gets its final result.
+    pub fn on_resolving(&mut self, id: RecordId) -> Checked {
+        let sent = self.record(id)?;
+        match std::mem::replace(&mut sent.fate, Fate::Open) {
+            Fate::Indefinite => Ok(()),
+            fate => Err(Violation::new("client", format!("{id:?} is resolved after {fate:?}"))),
+        }
+    }
+
+    pub fn is_topic_of_record_deleted(&self, id: RecordId) -> bool {
+        self.is_deleted(self.sent_of(id).topic)
+    }
+
     /// Records that the key or headers have `bytes` extra bytes, which count toward size-based retention.
     pub fn set_extra_bytes(&mut self, id: RecordId, bytes: usize) {
         self.sent[id.producer as usize][id.sequence as usize].extra_bytes = bytes as u32;

@@ -33,6 +33,7 @@ pub mod memory;
 pub mod metadata;
 pub mod neighbours;
 pub mod order;
+pub mod outcomes;
 pub mod placement;
 pub mod pools;
 pub mod queues;
@@ -74,6 +75,7 @@ use crate::trace::{Checked, Violation};
 pub struct Checks {
     pub history: History,
     pub deadlines: deadlines::DeadlineCheck,
+    pub outcomes: outcomes::OutcomeCheck,
     pub deliveries: deliveries::DeliveryCheck,
     pub order: OrderCheck,
     pub answers: AnswerCheck,
@@ -101,6 +103,7 @@ impl Checks {
         Self {
             history: History::default(),
             deadlines: deadlines::DeadlineCheck::default(),
+            outcomes: outcomes::OutcomeCheck::default(),
             deliveries: deliveries::DeliveryCheck::default(),
             order: OrderCheck::default(),
             answers: AnswerCheck::default(),
@@ -189,9 +192,15 @@ impl Checks {
         ack: &ProduceAck,
         counts: &mut Counts,
     ) -> Checked {
-        let Request::Produce { partition, durability, body_crc, record_count } = *request else {
+        let Request::Produce { partition, durability, body_crc, record_count, may_be_fenced } =
+            *request
+        else {
             return Err(Violation::new("I12", format!("{ack:?} answers {request:?}")));
         };
+        if may_be_fenced && ack.is_fenced() && ack.partition == partition {
+            counts.one("batches fenced");
+            return Ok(());
+        }
         counts.add(level_name(ack.level), u64::from(record_count));
         let faithful = ack.partition == partition && ack.record_count == record_count;
         if !faithful || durability == Durability::None {

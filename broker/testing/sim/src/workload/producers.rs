@@ -85,7 +85,7 @@ impl Producer {
 }
 
 impl Plan {
-    /// Gives half of the producers' records their own deadline.
+    /// Gives half of the producers' records their own deadline, and some an expected offset.
     #[must_use]
     pub fn with_deadlines(self) -> Self {
         Self { has_deadlines: true, ..self }

@@ -6,10 +6,10 @@ use std::ops::Range;
 
 use corelog::engine::{AssignmentId, ConsumerId, FetchedBatch, Position};
 use corelog::{CleanupPolicy, Durability, Error, Record};
-use corelog_protocol::ids::PartitionId;
+use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::queues::draw_due;
-use super::topic_name;
+use super::{topic_name, topic_number};
 use crate::check::expired::Expired;
 use crate::check::history::{Kept, PartitionRef};
 use crate::check::record::{KEY_SEPARATOR, RecordId, key_of, read_value, write_value};
@@ -169,6 +169,22 @@ impl Cx<'_> {
         self.send_record(sender, id, record);
     }
 
+    /// Makes some records conditional. They mostly expect the last end that any client has learned, so they race each
+    /// other and the ordinary records.
+    fn draw_expected_offset(&mut self, id: RecordId, record: &Record<'_>) -> Option<Offset> {
+        let place =
+            PartitionRef { topic: topic_number(record.topic)?, partition: record.partition? };
+        if record.level != Some(Durability::QuorumDurable) || !self.chance(1, 6) {
+            return None;
+        }
+        let ahead = if self.chance(1, 4) { self.below(4) } else { 0 };
+        let checks = self.checks_mut();
+        let committed_end = checks.history.high_watermark_at_least(place);
+        let expected = committed_end.max(checks.history.end_at_least(place)) + ahead;
+        checks.outcomes.on_conditional(id, expected, committed_end);
+        Some(Offset(expected))
+    }
+
     /// Passes a record to its client. The record is already in the history.
     pub fn send_record(&mut self, sender: Sender, id: RecordId, mut record: Record<'_>) {
         let Sender { client, mut delivery, .. } = sender;
@@ -185,6 +201,9 @@ impl Cx<'_> {
             self.checks_mut().deadlines.on_accepted(id, deadline);
             record.deadline = Some(Duration::from_nanos(nanos));
             delivery = Some(nanos);
+        }
+        if self.plan().has_deadlines && delivery.is_some() {
+            record.expected_offset = self.draw_expected_offset(id, &record);
         }
         if let Some(delivery) = delivery
             && record.level.is_some_and(Durability::is_acknowledged)

@@ -24,7 +24,7 @@ impl World {
         let mut tap = std::mem::take(&mut self.streams[stream].ways[0].tap);
         tap.feed(bytes);
         while let Some((header, frame)) = tap.frame() {
-            if header.kind == FrameKind::Produce {
+            if matches!(header.kind, FrameKind::Produce | FrameKind::ProduceAt) {
                 let batch =
                     header.payload(frame).ok().and_then(|batch| BatchView::parse(batch).ok());
                 let former =

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use corelog::engine::{
-    AdminReply, Config, Effect, Effects, Engine, Event, LinkId, Monotonic, Now, RequestId, Wall,
+    AdminReply, Config, Effect, Effects, Engine, Event, Failed, LinkId, Monotonic, Now, RequestId,
+    Wall,
 };
-use corelog::{Durability, Error};
+use corelog::{Durability, Error, ErrorCode, Resolution};
 
 use super::machine::address;
 use super::network::host_name;
@@ -16,6 +17,7 @@ use super::streams::{Owner, Protocol};
 use super::{Action, WALL_START_MS, World};
 use crate::check::history::PartitionRef;
 use crate::check::record::RecordId;
+use crate::trace::Violation;
 use crate::users::Password;
 use crate::workload::kafka::StreamEvent;
 use crate::workload::{Role, topic_number};
@@ -257,14 +259,7 @@ impl World {
                     format!("client {client}: {count} records from {first:?} are {level} at {place:?} {offset:?}")
                 });
                 self.counts.add("records delivered", count);
-                // In a run without faults, records of every level survive all operations.
-                let is_calm = self.plan.theme == Theme::Calm;
-                let durable = match delivered.level {
-                    Durability::QuorumDurable => true,
-                    Durability::LeaderDurable => is_calm || self.plan.brokers == 1,
-                    Durability::None => false,
-                    _ => is_calm,
-                };
+                let durable = self.must_survive(delivered.level);
                 if durable {
                     self.counts.add("acked records", count);
                 }
@@ -277,8 +272,7 @@ impl World {
                     let checked = self.checks.deliveries.on_finished(*id, self.now);
                     self.check(checked);
                     let offset = delivered.base_offset.map(|base| base.0 + index as u64);
-                    let checked = self.checks.history.on_delivered(*id, place, offset, durable);
-                    self.check(checked);
+                    self.on_stored(*id, place, offset, durable);
                 }
                 if let (Durability::QuorumDurable, Some(base)) =
                     (delivered.level, delivered.base_offset)
@@ -287,35 +281,122 @@ impl World {
                 }
                 self.on_probe_delivered(client, place);
             }
-            Effect::Failed(failed) => {
-                let definite = failed.error.is_definite();
-                self.line(|| {
-                    let count = failed.tokens.len();
-                    format!("client {client}: {count} records fail: {}", failed.error)
-                });
-                let name =
-                    if definite { "records failed for certain" } else { "records of unknown fate" };
-                self.counts.add(name, failed.tokens.len() as u64);
-                let may_be_forgotten = self.plan.may_forget_producers();
-                for id in &failed.tokens {
-                    let checked = self.checks.deadlines.on_result(*id, !definite, self.now);
-                    self.check(checked);
-                    let checked = match definite || may_be_forgotten {
-                        true => self.checks.deliveries.on_finished(*id, self.now),
-                        false => self.checks.deliveries.on_outcome_unknown(*id, self.now),
-                    };
-                    self.check(checked);
-                    let checked = self.checks.history.on_failed(*id, definite);
-                    self.check(checked);
+            Effect::Failed(failed) => self.on_records_failed(client, &failed),
+            Effect::OutcomeResolved { batch, resolution } => {
+                for (position, id) in self.checks.outcomes.on_resolved(client, batch) {
+                    self.line(|| {
+                        format!("client {client}: {id:?} at {position} is resolved: {resolution:?}")
+                    });
+                    self.on_resolved(id, position, &resolution);
                 }
-                self.on_probe_failed(client);
             }
             Effect::Answered { request, answer } => {
                 self.line(|| format!("client {client}: {request:?} is answered {answer:?}"));
                 self.notify(Notice { client, request, answer });
             }
             Effect::Readable { .. } => self.plan_reading(client),
-            Effect::Flushed { .. } | Effect::Objective(_) => {}
+            Effect::Flushed { .. } | Effect::Objective(_) | Effect::ConnectionChanged(_) => {}
+        }
+    }
+
+    fn on_records_failed(&mut self, client: usize, failed: &Failed<RecordId>) {
+        let definite = failed.error.is_definite();
+        self.line(|| {
+            let count = failed.tokens.len();
+            format!("client {client}: {count} records fail: {}", failed.error)
+        });
+        let name = if definite { "records failed for certain" } else { "records of unknown fate" };
+        self.counts.add(name, failed.tokens.len() as u64);
+        let may_be_forgotten = self.plan.may_forget_producers();
+        for id in &failed.tokens {
+            let checked = self.checks.deadlines.on_result(*id, !definite, self.now);
+            self.check(checked);
+            let checked = match definite || may_be_forgotten {
+                true => self.checks.deliveries.on_finished(*id, self.now),
+                false => self.checks.deliveries.on_outcome_unknown(*id, self.now),
+            };
+            self.check(checked);
+            let checked = self.checks.history.on_failed(*id, definite);
+            self.check(checked);
+        }
+        if let Some(unresolved) = &failed.unresolved {
+            self.checks.outcomes.on_unknown(client, unresolved, &failed.tokens);
+        }
+        if let Error::OffsetMismatch { topic, partition, end, .. } = &failed.error
+            && let Some(topic) = topic_number(topic)
+        {
+            self.on_mismatch(
+                failed.tokens[0],
+                PartitionRef { topic, partition: *partition },
+                end.0,
+            );
+        }
+        self.on_probe_failed(client);
+    }
+
+    fn must_survive(&self, level: Durability) -> bool {
+        // In a run without faults, records of every level survive all operations.
+        let is_calm = self.plan.theme == Theme::Calm;
+        match level {
+            Durability::QuorumDurable => true,
+            Durability::LeaderDurable => is_calm || self.plan.brokers == 1,
+            Durability::None => false,
+            _ => is_calm,
+        }
+    }
+
+    fn on_stored(&mut self, id: RecordId, place: PartitionRef, offset: Option<u64>, durable: bool) {
+        match self.checks.outcomes.on_stored(id, offset) {
+            Ok(is_conditional) => {
+                self.counts.add("conditional appends stored", is_conditional.into())
+            }
+            Err(violation) => self.violated(violation),
+        }
+        let checked = self.checks.history.on_delivered(id, place, offset, durable);
+        self.check(checked);
+    }
+
+    fn on_mismatch(&mut self, id: RecordId, place: PartitionRef, end: u64) {
+        self.counts.one("conditional appends refused");
+        let may_shrink = self.cx().is_damaged();
+        let checked = self.checks.outcomes.on_mismatch(id, end, may_shrink);
+        self.check(checked);
+
+        // The refusal promises that this end is committed, so no later answer may name a lower one.
+        if !may_shrink {
+            self.checks.history.on_committed(place, end);
+        }
+    }
+
+    fn on_resolved(&mut self, id: RecordId, position: u32, resolution: &Resolution) {
+        match resolution {
+            Resolution::Stored(report) => {
+                self.counts.one("records resolved as stored");
+                let Some(topic) = topic_number(&report.topic) else { return };
+                let checked = self.checks.history.on_resolving(id);
+                self.check(checked);
+                let offset = report.offset.map(|first| first.0 + u64::from(position));
+                let place = PartitionRef { topic, partition: report.partition };
+                self.on_stored(id, place, offset, self.must_survive(report.level));
+            }
+            Resolution::NeverStored => {
+                self.counts.one("records resolved as never stored");
+                let history = &mut self.checks.history;
+                let checked = history.on_resolving(id).and_then(|()| history.on_failed(id, true));
+                self.check(checked);
+            }
+            Resolution::Indeterminate(cause) => {
+                self.counts.one("records whose outcome cannot be known");
+                let is_excused = self.plan.may_forget_producers()
+                    || self.checks.history.is_topic_of_record_deleted(id)
+                    || cause.code() == Some(ErrorCode::UpgradeRequired);
+                if !is_excused {
+                    self.violated(Violation::new(
+                        "I37",
+                        format!("{id:?} cannot be resolved: {cause}"),
+                    ));
+                }
+            }
         }
     }
 

@@ -244,9 +244,10 @@ impl World {
         let waited = self.now - self.ending.since;
         if self.now - self.ending.began > PATIENCE {
             let text = format!(
-                "{:?} has not come to an end; {} records have no fate; requests: {:?}; {}",
+                "{:?} has not come to an end; {} records have no fate, {} are unresolved; requests: {:?}; {}",
                 self.ending.phase,
                 self.checks.history.open(),
+                self.checks.outcomes.unresolved_count(),
                 self.checks.answers.check_patience(self.now, WAITING),
                 self.describe_brokers()
             );
@@ -356,6 +357,7 @@ impl World {
             && self.are_swapped_disks_registered()
             && self.workloads().topics.are_grown(&self.plan)
             && self.checks.history.open() == 0
+            && self.checks.outcomes.unresolved_count() == 0
             && !self.checks.answers.has_waiting(self.now, WAITING)
     }
 

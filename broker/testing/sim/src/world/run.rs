@@ -62,7 +62,7 @@ pub fn seeds_until_caught(
         let plan = if Bug::GROUPS.contains(&bug) { plan.with_groups() } else { plan };
         let plan = if Bug::QUEUES.contains(&bug) { plan.with_queues() } else { plan };
         let plan = if KAFKA_BUGS.contains(&bug) { plan.with_kafka() } else { plan };
-        let plan = if bug == Bug::ExpiredRecordSent { plan.with_deadlines() } else { plan };
+        let plan = if Bug::OUTCOMES.contains(&bug) { plan.with_deadlines() } else { plan };
         let plan = if Bug::POOLS.contains(&bug) { plan.with_pools() } else { plan };
         let plan = if Bug::FORGER.contains(&bug) { plan.with_forger() } else { plan };
         let is_transactional =

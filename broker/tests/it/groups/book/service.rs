@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use corelog::group::{GroupConfig, GroupRecord};
-use corelog::{AsyncClient, AsyncProducer, Builder, Record};
+use corelog::{AsyncClient, AsyncProducer, Builder, Error, Record};
 use futures_util::{StreamExt, TryStreamExt};
 use serde::{Deserialize, Serialize};
 use tokio::signal::unix::{SignalKind, signal};
@@ -42,8 +42,12 @@ async fn place(producer: &AsyncProducer, order: &Order, deadline: Duration) -> R
     let record = Record::to("orders").key(&order.customer).value(&json).deadline(deadline);
     Ok(match producer.send_and_wait(&record).await {
         Ok(_) => Placed::Yes,
-        Err(error) if error.is_definite() => Placed::No,
-        Err(_) => Placed::Unknown,
+        Err(Error::OutcomeUnknown(pending)) => {
+            let id = order.id;
+            pending.on_resolved(move |outcome| println!("order {id} in the end: {outcome:?}"));
+            Placed::Unknown
+        }
+        Err(_) => Placed::No,
     })
 }
 
@@ -103,44 +107,18 @@ pub async fn main() -> Result<()> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::io::{BufRead, BufReader};
-    use std::path::Path;
-    use std::process::{Child, Command, Stdio};
 
-    use anyhow::Context;
-    use corelog::{Client, Position};
+    use corelog::Position;
+    use corelog::testing::TestBroker;
 
     use super::*;
 
     const PATIENCE: Duration = Duration::from_secs(120);
 
-    /// A broker that is killed when it is dropped.
-    struct Broker(Child);
-
-    impl Drop for Broker {
-        fn drop(&mut self) {
-            _ = self.0.kill().and_then(|()| self.0.wait());
-        }
-    }
-
-    /// Starts a broker on a free port, and returns its address too.
-    fn start_broker(data: &Path) -> Result<(Broker, String)> {
-        let mut command = Command::new(option_env!("CARGO_BIN_EXE_corelogd").unwrap_or("corelogd"));
-        command.args(["--volatile", "--listen", "127.0.0.1:0", "--log-level", "error"]);
-        let mut broker = Broker(command.arg("--data").arg(data).stdout(Stdio::piped()).spawn()?);
-
-        // The first line is "corelogd listens on ADDRESS ...".
-        let mut line = String::new();
-        BufReader::new(broker.0.stdout.as_mut().context("no output")?).read_line(&mut line)?;
-        let address = line.split(' ').nth(3).context("the broker did not start")?;
-        Ok((broker, address.to_owned()))
-    }
-
     #[tokio::test]
     async fn each_order_is_billed_although_the_service_stops_in_between() -> Result<()> {
-        let data = tempfile::tempdir()?;
-        let (_broker, address) = start_broker(data.path())?;
-        let builder = Client::builder().address(address).close_timeout(PATIENCE);
+        let broker = TestBroker::start()?;
+        let builder = broker.client().close_timeout(PATIENCE);
         let shop = connect(builder.clone()).await?;
         for id in 0..200 {
             let order = Order { id, customer: format!("customer {id}"), apples: 3 };

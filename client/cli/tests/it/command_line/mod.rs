@@ -1,5 +1,6 @@
 //! The real binary against a real broker: arguments, output and exit codes.
 
+mod conditional;
 mod lossless;
 mod networks;
 mod queues;
@@ -530,7 +531,7 @@ fn completion_scripts_work_and_help_lists_the_exit_codes() {
         assert!(readme.contains(&format!("| {code} | {meaning} |")), "the README lacks: {line}");
         seen += 1;
     }
-    assert_eq!(seen, 11);
+    assert_eq!(seen, 12);
 }
 
 #[test]

@@ -21,10 +21,13 @@
 //! A retry from an evicted producer must not be mistaken for a new batch. So a retried batch with sequence 0 is
 //! `Unknown`, not `New`, if its producer may have been evicted (`forgotten`).
 //!
+//! A producer that no longer wants a batch to be stored asks for a fence (`fence`).
+//!
 //! For a Kafka client, the shard appends an `Unknown` batch anyway. The table accepts any batch as a producer's first
 //! batch, so followers, recovery and checkpoints need no special rule for this.
 
 mod by_age;
+mod fence;
 mod forgotten;
 mod ownership;
 mod slots;
@@ -38,6 +41,7 @@ use corelog_base::account::Account;
 use corelog_base::limits::PRODUCERS_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::{SEQUENCE_MAX, advance_sequence};
+use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::PartitionProducer;
 use corelog_protocol::produce::PreviousSequence;
@@ -50,6 +54,7 @@ use crate::format::owners::{
 };
 pub use crate::format::producers::KnownBatch;
 use crate::format::producers::{Pair, ProducersImage, with_overdraft};
+use crate::format::transactions::TransactionEntry;
 use crate::step::ProducerInfo;
 
 /// An eviction skips producer entries that have an open transaction, but no more than this many.
@@ -257,6 +262,8 @@ impl Producers {
             return match (batch.epoch > producer.epoch, is_first) {
                 (true, true) => DedupResult::New,
                 (true, false) => DedupResult::Gap,
+                // The producer may not have received the reply to its own fence. A gap makes it move to the next epoch.
+                (false, _) if producer.latest().is_fence() => DedupResult::Gap,
                 (false, _) => DedupResult::Fenced,
             };
         }
@@ -319,8 +326,9 @@ impl Producers {
     ) -> impl Iterator<Item = PartitionProducer> {
         self.by_key
             .range((partition, *producers.start(), 0)..=(partition, *producers.end(), u32::MAX))
-            .map(|(.., at)| {
-                let pair = &self.slots[*at].pair;
+            .map(|(.., at)| &self.slots[*at].pair)
+            .filter(|pair| !pair.latest().is_fence())
+            .map(|pair| {
                 let last = pair.latest();
                 PartitionProducer {
                     producer: pair.producer,
@@ -333,6 +341,20 @@ impl Producers {
                     ..PartitionProducer::default()
                 }
             })
+    }
+
+    /// Applies an entry other than a batch.
+    pub fn on_entry(&mut self, header: &EntryHeader, body: &[u8], transactions: &Transactions) {
+        if header.kind != EntryKind::Transaction {
+            return;
+        }
+        match TransactionEntry::decode(body) {
+            Some(TransactionEntry::Owner(announced)) => self.on_owner(announced),
+            Some(TransactionEntry::Fence { partition, producer }) => {
+                self.on_fence(header, partition, producer, transactions)
+            }
+            _ => {}
+        }
     }
 
     /// Remembers a batch that was appended, or found by recovery.
@@ -544,6 +566,9 @@ fn deduplicate_previous(
     batch: &ProducerInfo,
     former: PreviousSequence,
 ) -> DedupResult {
+    if producer.latest().is_fence() {
+        return DedupResult::New;
+    }
     match producer.epoch.cmp(&former.epoch) {
         // The log has no batch from the former epoch, so that attempt was not stored. But if the batch was also sent in
         // an even older epoch (`has_older`), that earlier attempt may have been stored, and the producer has to supply

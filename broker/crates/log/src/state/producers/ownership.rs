@@ -16,11 +16,10 @@
 
 use corelog_base::account::Account;
 use corelog_base::producer::{is_foreign, is_proved};
-use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{PartitionId, ProducerId};
 
 use super::Producers;
-use crate::format::transactions::TransactionEntry;
+use crate::format::owners::PairOwner;
 use crate::state::transactions::Transactions;
 use crate::step::ProducerInfo;
 
@@ -49,15 +48,7 @@ impl Producers {
             .min_by_key(|at| self.by_age.owner(*at))
     }
 
-    /// Applies an entry other than a batch.
-    pub fn on_entry(&mut self, header: &EntryHeader, body: &[u8]) {
-        if header.kind != EntryKind::Transaction {
-            return;
-        }
-        let Some(TransactionEntry::Owner(announced)) = TransactionEntry::decode(body) else {
-            return;
-        };
-
+    pub(super) fn on_owner(&mut self, announced: PairOwner) {
         // An unauthenticated owner could be any principal, so `find` matches every producer entry with this id. All
         // those entries are dropped, and the announced batch starts a new producer entry.
         while !is_proved(&announced.owner)

@@ -300,7 +300,7 @@ impl Transactions {
                 }
             }
             TransactionEntry::Done { producer } => self.finish(producer),
-            TransactionEntry::Owner(_) => {}
+            TransactionEntry::Owner(_) | TransactionEntry::Fence { .. } => {}
         }
     }
 

@@ -16,7 +16,7 @@ use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{
     TransactionAcceptance, TransactionChanged, TransactionReply, group_home,
 };
-use corelog_protocol::produce::Produce;
+use corelog_protocol::produce::{Intent, Produce};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::joining::{JoinRequest, WaitingWrite, Work};
@@ -175,7 +175,8 @@ impl ParticipantHandler<'_> {
                 return Err(RENAMED);
             }
             let bytes = batch.bytes.as_deref().unwrap_or_default();
-            let checked = CheckedBatch::of_request(Dialect::Native, false, batch.partition, bytes);
+            let checked =
+                CheckedBatch::of_request(Dialect::Native, Intent::Append, batch.partition, bytes);
             let CheckedBatch { producer, is_transactional, .. } =
                 checked.map_err(|error| batch_refusal(cx, Dialect::Native, error))?;
             if !is_transactional
@@ -477,7 +478,8 @@ fn batch_of_part(
     bytes: &[u8],
     sent_before: bool,
 ) -> Result<NewBatch, Refusal> {
-    let checked = CheckedBatch::of_forwarded(false, partition, bytes).or(Err(FOREIGN_BATCH))?;
+    let checked =
+        CheckedBatch::of_forwarded(Intent::Append, partition, bytes).or(Err(FOREIGN_BATCH))?;
     let durability = Durability::QuorumDurable;
     Ok(NewBatch {
         caller: Caller::Broker,

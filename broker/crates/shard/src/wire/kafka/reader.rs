@@ -10,6 +10,7 @@ use corelog_kafka::codec::DecodeError;
 use corelog_kafka::message::Api;
 use corelog_kafka::{BatchToAppend, Exchange, ProduceStep, Produces, Surroundings, message};
 use corelog_protocol::preamble::PREAMBLE_MAGIC;
+use corelog_protocol::produce::Intent;
 
 use super::exchanges::Exchanges;
 use super::responder::KafkaResponder;
@@ -409,7 +410,8 @@ fn request_of(session: &Session, rest: Piece, batch: BatchToAppend) -> KafkaBatc
         first_byte_at: session.incoming.first_byte_at,
         last_byte_at: session.incoming.last_byte_at,
     };
-    let request = Request::Produce(ProduceRequest { header, is_query: false, dialect, batch });
+    let request =
+        Request::Produce(ProduceRequest { header, intent: Intent::Append, dialect, batch });
     let caller = Caller::client(session.conn, Ticket { number, tag: TICKET_TAG }, &request);
     KafkaBatch { caller, request, bytes: range.end }
 }

@@ -55,13 +55,13 @@ impl Decoder<'_> {
     pub fn decode(&mut self, cx: &mut Cx<'_>, conn: Conn, frame: &Frame) -> Input {
         let Some(session) = self.sessions.answerable(conn) else { return Input::Handled };
         let header = &frame.header;
-        let is_batch = matches!(header.kind, FrameKind::Produce | FrameKind::ProduceQuery);
         let (role, phase) = (session.role, session.phase);
-        if !is_batch || role != Role::Client || phase != Phase::Open {
+        if !header.kind.is_produce() || role != Role::Client || phase != Phase::Open {
             return self.decode_other(cx, conn, role, phase, frame);
         }
-        let produce = match Produce::decode(frame.control(cx.memory)) {
-            Ok(produce) => produce,
+        let (control, payload) = (frame.control(cx.memory), cx.memory.piece(frame.payload()));
+        let (produce, intent) = match Produce::decode_request(header.kind, control, payload) {
+            Ok(decoded) => decoded,
             Err(error) => {
                 refuse_malformed_frame(cx, self.sessions, conn, ticket_of(header), error.reason);
                 return Input::Handled;
@@ -72,14 +72,13 @@ impl Decoder<'_> {
             first_byte_at: session.incoming.first_byte_at,
             last_byte_at: session.incoming.last_byte_at,
         };
-        let is_query = header.kind == FrameKind::ProduceQuery;
         let request = Request::Produce(ProduceRequest {
             header: produce,
-            is_query,
+            intent,
             dialect: Dialect::Native,
             batch,
         });
-        // A query gets a Produce ticket, because handlers refuse a query in the same way as a produce request.
+        // Every intent gets a Produce ticket, because handlers refuse them all in the same way.
         let ticket = Ticket { number: header.correlation, tag: FrameKind::Produce.to_wire() };
         Input::Request(Caller::client(conn, ticket, &request), request)
     }

@@ -9,6 +9,7 @@ use corelog_log::ProducerInfo;
 use corelog_protocol::batch::BatchFlags;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{QueueRecord, QueueReply, QueueRequest};
+use corelog_protocol::produce::Intent;
 
 use super::allowances::{BURST, Rate};
 use super::paid_pairs::{PaidPairs, ProducerPair};
@@ -106,20 +107,27 @@ impl Demand {
         let Batch::Received { piece, .. } = produce.batch else { return self };
         let bytes = cx.memory.piece(piece);
         let batch = ProducerInfo::read(produce.header.partition, bytes);
-        let Some(batch) = batch.filter(|_| !produce.is_query) else { return self };
+        let Some(batch) = batch.filter(|_| produce.intent != Intent::Query) else { return self };
 
         // A lane accepts an unknown producer at sequence 0, or at any sequence from a Kafka client. However, a
         // transactional producer may restart at 0 in each transaction without creating a new producer entry. Kafka and
         // transactional batches are therefore checked against the pairs that the connection has paid for.
         let is_transactional = BatchFlags::of(bytes).is_transactional();
         let pair = ProducerPair { producer: batch.producer, partition: batch.partition };
-        if (is_transactional || produce.dialect != Dialect::Native)
+        let is_conditional = matches!(produce.intent, Intent::AppendAt(_));
+        if (is_transactional || is_conditional || produce.dialect != Dialect::Native)
             && !paid_pairs.has_paid_for(pair)
         {
             self.new_pairs.push(pair);
         }
 
-        let is_first = batch.sequence == 0 && !is_transactional;
+        // A fence may create a producer entry whatever its sequence. On the other hand, a conditional writer starts a
+        // new epoch after each refusal, in the entry that it already has.
+        let is_first = match produce.intent {
+            Intent::Fence { .. } => true,
+            Intent::AppendAt(_) => false,
+            Intent::Append | Intent::Query => batch.sequence == 0 && !is_transactional,
+        };
         if is_first || !self.new_pairs.is_empty() { self.and(Rate::ProducerIds, 1) } else { self }
     }
 

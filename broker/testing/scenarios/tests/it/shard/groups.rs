@@ -127,16 +127,19 @@ fn close_of_a_replaced_connection_starts_no_grace() {
 }
 
 #[test]
-fn new_coordinator_gives_its_members_a_whole_session_to_reconnect() {
-    let mut world = prepare();
-    let mut member = Member::joined(&mut world, 0, "a");
-    let epoch = member.heartbeat.epoch;
-    world.hang_up(member.client);
-    world.pass(Nanos::from_secs(1));
-    world.crash_and_restart(2);
-    world.pass(Nanos::from_secs(10));
-    member.client = world.client(0);
-    assert_eq!((member.beat(&mut world).unwrap().epoch, member.owns()), (epoch, true));
+fn new_coordinator_gives_its_members_a_few_seconds_to_reconnect() {
+    for (seconds, is_kept) in [(5, true), (8, false)] {
+        let mut world = prepare();
+        let mut member = Member::joined(&mut world, 0, "a");
+        let epoch = member.heartbeat.epoch;
+        world.hang_up(member.client);
+        world.pass(Nanos::from_secs(1));
+        world.crash_and_restart(2);
+        world.pass(Nanos::from_secs(seconds));
+        member.client = world.client(0);
+        let expected = if is_kept { Ok(epoch) } else { Err(ErrorCode::UnknownMember) };
+        assert_eq!(member.beat(&mut world).map(|reply| reply.epoch), expected);
+    }
 }
 
 #[test]

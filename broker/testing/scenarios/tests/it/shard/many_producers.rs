@@ -3,7 +3,7 @@
 use corelog_base::limits::{FRAME_BYTES_DEFAULT, PRODUCERS_MAX, SEGMENT_BYTES_DEFAULT};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{PartitionPlace, Status, StatusReply};
-use corelog_protocol::produce::Produce;
+use corelog_protocol::produce::{Intent, Produce};
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_sim::scene::{World, batch_of, produce_with};
 
@@ -73,4 +73,18 @@ fn retry_of_a_new_producer_is_recognized_after_200_000_short_lived_ones() {
     let answers = send(&mut world, &place, 200_000..200_002, true);
     assert_eq!(answers, [Ok(Offset(200_000)), Ok(Offset(200_001))]);
     assert_eq!(send(&mut world, &place, 7..8, true), [Err(ErrorCode::UnknownProducer)]);
+}
+
+#[test]
+fn batch_of_an_evicted_producer_is_not_declared_never_stored() {
+    let mut world = default_broker();
+    let client = world.client(0);
+    let place = world.create_topic(client, "t", 1).places[0];
+    for first in (0..PRODUCERS_MAX as u64 + 1_000).step_by(1_000) {
+        send(&mut world, &place, first..first + 1_000, false);
+    }
+    let request = Produce::new(place.partition, Durability::QuorumDurable);
+    let evicted = batch_of((7, 0, 0), "", 1);
+    world.send(client, &request.encode_request(Intent::Fence { is_old: false }, 1, &evicted));
+    assert_eq!(world.take_one(client).offset(), Err(ErrorCode::UnknownProducer));
 }

@@ -50,6 +50,7 @@ mod peers;
 mod polling;
 mod pools;
 mod pressure;
+mod producer_fences;
 mod queues;
 mod quotas;
 mod reassignment;

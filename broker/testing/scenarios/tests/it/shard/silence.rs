@@ -4,7 +4,7 @@ use corelog_base::io::time::Nanos;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Hello, HelloReply};
-use corelog_protocol::produce::Produce;
+use corelog_protocol::produce::{Intent, Produce};
 use corelog_protocol::{Durability, ErrorCode};
 
 use super::world::{Client, World, batch, batch_of, codes, produce};
@@ -35,9 +35,9 @@ fn query_appends_nothing_and_is_acknowledged_after_the_flush() {
     world.send(first, &produce(partition, DURABLE, 1, &arrived));
     let second = world.client(0);
     let again = Produce { sent_before: true, ..Produce::new(partition, DURABLE) };
-    world.send(second, &again.encode_query(1, &arrived));
-    world.send(second, &again.encode_query(2, &missing));
-    world.send(second, &again.encode_query(3, b"short"));
+    world.send(second, &again.encode_request(Intent::Query, 1, &arrived));
+    world.send(second, &again.encode_request(Intent::Query, 2, &missing));
+    world.send(second, &again.encode_request(Intent::Query, 3, b"short"));
     assert_eq!(codes(&world.take(second)), [2, 3].map(|it| (it, ErrorCode::BatchMissing)));
     world.release_disk();
     assert_eq!(world.take_one(second).ack().base_offset, Offset(0));

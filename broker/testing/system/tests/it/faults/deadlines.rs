@@ -1,7 +1,7 @@
 //! Sends records with deadlines to three brokers, which are killed and paused. The topic's contents must match each
-//! reported result.
+//! reported result and resolution.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +10,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use corelog::{Builder, Durability, Error, Offset, Record, Report, ShardId};
+use corelog::{Builder, Durability, Error, Offset, Record, Report, Resolution, ShardId};
 use corelog_protocol::batch::{BatchBuilder, NewRecord};
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::NameTag;
@@ -27,11 +27,16 @@ const TOPIC: &str = "orders";
 const PARTITIONS: u32 = 3;
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// The result of each record, by record number. Even numbers belong to the polled producer.
-type Results = BTreeMap<u64, Result<Option<Offset>, Error>>;
+#[derive(Debug)]
+enum Outcome {
+    Acknowledged(Option<Offset>),
+    Failed(Error),
+    /// The outcome was unknown at the deadline.
+    Resolved(Resolution),
+}
 
 #[test]
-fn each_result_at_a_deadline_is_true() -> Result<()> {
+fn gateway_that_resends_never_stored_orders_stores_each_once() -> Result<()> {
     in_folder(|folder| {
         let mut brokers = Brokers::running(corelogd(), folder, 3, &base_config(1))?;
         let client = brokers.admin_client()?;
@@ -40,7 +45,7 @@ fn each_result_at_a_deadline_is_true() -> Result<()> {
         let builder = brokers.client_builder();
         let must_stop = AtomicBool::new(false);
         let results = std::thread::scope(|scope| {
-            let load = scope.spawn(|| send(builder, &must_stop));
+            let load = scope.spawn(|| run_gateway(builder, &must_stop));
             let disturbed = disturb(&mut brokers);
             must_stop.store(true, Ordering::Relaxed);
             disturbed.and(load.join().expect("the load does not panic"))
@@ -59,80 +64,112 @@ fn each_result_at_a_deadline_is_true() -> Result<()> {
     })
 }
 
-fn disturb(brokers: &mut Brokers) -> Result<()> {
+/// Kills and pauses one broker at a time, or two, which costs the quorum.
+pub(super) fn disturb(brokers: &mut Brokers) -> Result<()> {
     let mut random = Random::new(seed());
     for _ in 0..scaled(10, 100, 500) {
-        let at = random.below(3) as usize;
+        let first = random.below(3) as usize;
+        let victims = &[first, (first + 1) % 3][..if random.chance(1, 4) { 2 } else { 1 }];
         let length = Duration::from_millis(random.below(1_500));
         if random.chance(1, 2) {
-            brokers.kill(at)?;
+            victims.iter().try_for_each(|at| brokers.kill(*at))?;
             sleep(length);
-            brokers.start(at)?;
+            victims.iter().try_for_each(|at| brokers.start(*at).map(drop))?;
         } else {
-            brokers.freeze(at, true)?;
+            victims.iter().try_for_each(|at| brokers.freeze(*at, true))?;
             sleep(length);
-            brokers.freeze(at, false)?;
+            // A broker that is killed now loses the requests that have piled up in its sockets.
+            if random.chance(1, 3) {
+                brokers.kill(first)?;
+                brokers.start(first)?;
+            }
+            victims.iter().try_for_each(|at| brokers.freeze(*at, false))?;
         }
         sleep(Duration::from_millis(random.below(1_500)));
     }
     Ok(())
 }
 
-/// Every third record has a deadline long enough for any outage, and must not fail along with its neighbours.
-fn is_patient(number: u64) -> bool {
-    number.is_multiple_of(3)
+/// Every third attempt has a deadline long enough for any outage, and must not fail along with its neighbours.
+fn is_patient(attempt: u64) -> bool {
+    attempt.is_multiple_of(3)
 }
 
-fn send(builder: Builder, must_stop: &AtomicBool) -> Result<Results> {
-    let (sender, results) = channel();
-    let on_result = move |number: u64, result: Result<&Report, &Error>| {
-        _ = sender.send((number, result.map(|report| report.offset).map_err(Clone::clone)));
+/// Places orders until it must stop, and sends again exactly those that were never stored. Even attempts use the polled
+/// producer. Returns the order and the outcome of each attempt.
+fn run_gateway(builder: Builder, must_stop: &AtomicBool) -> Result<Vec<(u64, Outcome)>> {
+    let (sender, finished) = channel();
+    let on_result = move |attempt: u64, result: Result<&Report, &Error>| match result {
+        Ok(report) => _ = sender.send((attempt, Outcome::Acknowledged(report.offset))),
+        Err(Error::OutcomeUnknown(pending)) => {
+            let sender = sender.clone();
+            pending.on_resolved(move |resolution| {
+                _ = sender.send((attempt, Outcome::Resolved(resolution)));
+            });
+        }
+        Err(error) => _ = sender.send((attempt, Outcome::Failed(error.clone()))),
     };
     let threaded = builder.clone().connect_lazy()?.producer().on_delivery(on_result.clone());
     let mut polled = builder.polled()?;
 
     let mut random = Random::new(seed());
-    let mut number = 0u64;
-    while !must_stop.load(Ordering::Relaxed) {
-        let short = Duration::from_micros(250 << random.below(13));
-        let key = number.to_le_bytes();
-        let record =
-            Record::to(TOPIC).key(&key).deadline(if is_patient(number) { PATIENCE } else { short });
-        if number.is_multiple_of(2) {
-            polled.send(&record, number)?;
-        } else {
-            threaded.send(&record, number)?;
-            polled.poll(&on_result)?;
-            sleep(Duration::from_millis(random.below(10)));
+    let (mut orders, mut outcomes, mut unplaced) = (Vec::new(), BTreeMap::new(), VecDeque::new());
+    let mut new_orders = (0u64..).take_while(|_| !must_stop.load(Ordering::Relaxed));
+    let mut progress_at = Instant::now();
+    loop {
+        let attempt = orders.len() as u64;
+        if let Some(order) = unplaced.pop_front().or_else(|| new_orders.next()) {
+            let short = Duration::from_micros(250 << random.below(13));
+            let (key, value) = (attempt.to_le_bytes(), order.to_le_bytes());
+            let deadline = if is_patient(attempt) { PATIENCE } else { short };
+            let record = Record::to(TOPIC).key(&key).value(&value).deadline(deadline);
+            match attempt.is_multiple_of(2) {
+                true => polled.send(&record, attempt)?,
+                false => threaded.send(&record, attempt)?,
+            }
+            orders.push(order);
+        } else if outcomes.len() == orders.len() {
+            return Ok(orders.into_iter().zip(outcomes.into_values()).collect());
         }
-        number += 1;
-    }
-    polled.close_within(PATIENCE, &on_result);
-    threaded.close_within(PATIENCE)?;
 
-    let results: Results = results.try_iter().collect();
-    ensure!(results.len() as u64 == number, "{} results for {number} records", results.len());
-    Ok(results)
+        polled.poll(&on_result)?;
+        sleep(Duration::from_millis(random.below(5)));
+        for (attempt, outcome) in finished.try_iter() {
+            if matches!(outcome, Outcome::Failed(_) | Outcome::Resolved(Resolution::NeverStored)) {
+                unplaced.push_back(orders[attempt as usize]);
+            }
+            ensure!(
+                outcomes.insert(attempt, outcome).is_none(),
+                "attempt {attempt} has two outcomes"
+            );
+            progress_at = Instant::now();
+        }
+        ensure!(progress_at.elapsed() < PATIENCE, "some attempts get no final outcome");
+    }
 }
 
-fn judge(results: &Results, stored: &BTreeMap<u64, Offset>) -> Result<()> {
-    let mut counts = BTreeMap::new();
-    for (number, result) in results {
-        let found = stored.get(number).copied();
-        let (kind, is_true) = match result {
-            Ok(offset) => ("stored", *offset == found),
-            Err(error) if error.is_definite() => ("never stored", found.is_none()),
-            Err(_) => ("unknown", true),
+fn judge(attempts: &[(u64, Outcome)], stored: &BTreeMap<u64, Offset>) -> Result<()> {
+    let (mut counts, mut copies) = (BTreeMap::new(), BTreeMap::new());
+    for (attempt, (order, outcome)) in (0..).zip(attempts) {
+        let found = stored.get(&attempt).copied();
+        let (kind, is_true) = match outcome {
+            Outcome::Acknowledged(offset) => ("acknowledged", *offset == found),
+            Outcome::Failed(error) => ("failed", error.is_definite() && found.is_none()),
+            Outcome::Resolved(Resolution::Stored(report)) => ("stored", report.offset == found),
+            Outcome::Resolved(Resolution::NeverStored) => ("never stored", found.is_none()),
+            Outcome::Resolved(Resolution::Indeterminate(_)) => ("indeterminate", false),
         };
-        ensure!(is_true, "record {number} has got {result:?}, and is at {found:?}");
+        ensure!(is_true, "attempt {attempt} has got {outcome:?}, and is at {found:?}");
         ensure!(
-            result.is_ok() || !is_patient(*number),
-            "record {number} had time, and has got {result:?}"
+            kind == "acknowledged" || !is_patient(attempt),
+            "attempt {attempt} had time, and has got {outcome:?}"
         );
         *counts.entry(kind).or_insert(0) += 1;
+        *copies.entry(order).or_insert(0) += u32::from(found.is_some());
     }
-    println!("{counts:?}");
-    ensure!(counts.len() == 3, "the faults have not caused all kinds of results");
+    println!("{} orders, {counts:?}", copies.len());
+    ensure!(copies.values().all(|count| *count == 1), "an order is not stored exactly once");
+    ensure!(counts.len() == 4, "the faults have not caused all kinds of outcome");
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 mod bank;
 mod cleaning;
 mod cluster;
+mod conditional;
 mod deadlines;
 mod full_disk;
 mod groups;

@@ -11,11 +11,11 @@ use corelog_protocol::access::Operation::{
 };
 use corelog_protocol::access::ResourceKind::{Cluster, Group, Topic, TransactionalId};
 use corelog_protocol::access::{CLUSTER_NAME, Operation, ResourceKind};
-use corelog_protocol::batch::BATCH_HEADER_BYTES;
-use corelog_protocol::frame::{FrameHeader, FrameKind};
+use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{BrokerId, NameTag, Offset, PartitionId, ProducerId, TopicId};
+use corelog_protocol::produce::{Intent, Produce};
 use corelog_protocol::{Durability, ErrorCode, message as native};
-use corelog_sim::scene::{Client, batch, frame, kafka_fetch, kafka_produce, produce, topic_create};
+use corelog_sim::scene::{Client, batch, kafka_fetch, kafka_produce, produce, topic_create};
 
 use super::{MOMENT, Right, Scene, allowing, fetch, join, with};
 use crate::shard::fetch_sessions::watch;
@@ -92,13 +92,6 @@ fn native_bytes(kind: FrameKind, bytes: Vec<u8>, needs: &[Right]) -> Sample {
     Sample { name: kind.name(), bytes, needs: needs.into(), is_kafka: false, read_answer }
 }
 
-/// The frame that asks whether the batch of this produce request has arrived.
-fn query_of(produce: &[u8]) -> Vec<u8> {
-    let header = FrameHeader::decode(produce, u32::MAX).unwrap();
-    let batch_header = &header.payload(produce).unwrap()[..BATCH_HEADER_BYTES];
-    frame(FrameKind::ProduceQuery, 1, header.control(produce).unwrap(), batch_header)
-}
-
 /// Returns `None` for frame kinds that are not requests from a logged-in client.
 fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> Option<Sample> {
     use native::*;
@@ -112,10 +105,20 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
     let member = [(Read, Group, group), (Read, Topic, topic)];
     let offsets = vec![with!(CommittedOffset { partition })];
     let produce = produce(partition, Durability::QuorumDurable, 1, &batch("new", 1));
+    let with_intent = |intent| {
+        let request = Produce::new(partition, Durability::QuorumDurable);
+        native_bytes(
+            kind,
+            request.encode_request(intent, 1, &batch("new", 1)),
+            &[(Write, Topic, topic)],
+        )
+    };
     let (name, queue) = (topic.to_owned(), group.to_owned());
     Some(match kind {
         FrameKind::Produce => native_bytes(kind, produce, &[(Write, Topic, topic)]),
-        FrameKind::ProduceQuery => native_bytes(kind, query_of(&produce), &[(Write, Topic, topic)]),
+        FrameKind::ProduceQuery => with_intent(Intent::Query),
+        FrameKind::ProduceAt => with_intent(Intent::AppendAt(Offset(0))),
+        FrameKind::ProduceFence => with_intent(Intent::Fence { is_old: false }),
         FrameKind::Fetch => sample!(fetch(&[partition], 0, 0), &[(Read, Topic, topic)]),
         FrameKind::Watch => sample!(watch(&[partition], 0, 0), &[(Read, Topic, topic)]),
         FrameKind::Offsets => sample!(
