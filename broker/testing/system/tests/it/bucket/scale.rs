@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use corelog::{Client, Record};
+use corelog::{Client, Offset, Position, Record};
 use corelog_rig::brokers::{Brokers, base_config};
 use corelog_rig::bucket::{MinIo, attach, checkpoint};
 use corelog_rig::faults::{Fault, Injector};
@@ -180,7 +180,9 @@ fn read_through_kafka(brokers: &Brokers, client: &Client, topic: &str) -> Result
     let mut connection = Connection::open(brokers.kafka_addresses()[at], "reader")?;
 
     // A restore adds an offset jump after the last record.
-    let end = connection.end_offset(topic)? % 1_000_000_000;
+    let bounds = client.admin().offsets(topic, 0, Position::End)?;
+    let end = connection.end_offset(topic)?;
+    let end = end - bounds.jumps.count(Offset(0)..bounds.found).cast_signed();
     let mut offset = 0;
     let mut numbers = Vec::new();
     while offset < end {
