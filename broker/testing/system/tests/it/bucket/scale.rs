@@ -180,9 +180,9 @@ fn read_through_kafka(brokers: &Brokers, client: &Client, topic: &str) -> Result
     let mut connection = Connection::open(brokers.kafka_addresses()[at], "reader")?;
 
     // A restore adds an offset jump after the last record.
-    let bounds = client.admin().offsets(topic, 0, Position::End)?;
-    let end = connection.end_offset(topic)?;
-    let end = end - bounds.jumps.count(Offset(0)..bounds.found).cast_signed();
+    let jumps = client.admin().offsets(topic, 0, Position::End)?.jumps;
+    let high_watermark = Offset(connection.end_offset(topic)?.try_into()?);
+    let end = jumps.count(Offset(0)..high_watermark).cast_signed();
     let mut offset = 0;
     let mut numbers = Vec::new();
     while offset < end {
