@@ -140,10 +140,15 @@ impl Broker {
 
     /// The output of a `corelog` command, run with `--json`.
     pub fn json(&self, words: &[&str]) -> serde_json::Value {
+        let output = self.run(words);
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+    }
+
+    /// Runs a `corelog` command with `--json`.
+    pub fn run(&self, words: &[&str]) -> std::process::Output {
         let mut command = Command::new(program("corelog"));
         command.args(["--broker", &self.address.to_string(), "--json"]).args(words);
-        let output = command.output().expect("`cargo build` has built corelog");
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+        command.output().expect("`cargo build` has built corelog")
     }
 
     /// Exit code and output of `corelog cluster status`, as in `0 healthy`.

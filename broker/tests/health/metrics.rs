@@ -259,7 +259,8 @@ fn accounts_and_disk_quotas_have_series() {
 
     // A deleted topic does not count toward the quota, so it may not fit when it comes back.
     client.admin().delete_topic("orders").unwrap();
-    let refused = broker.json(&["topic", "undelete", "orders", "--yes"]).to_string();
+    let refused = broker.run(&["topic", "undelete", "orders", "--yes"]).stderr;
+    let refused = String::from_utf8_lossy(&refused);
     assert!(refused.contains("would fill the disk quota of orders"), "{refused}");
     assert_eq!(
         broker.json(&["topic", "undelete", "orders", "--as", "old", "--yes"])["name"],
