@@ -143,8 +143,11 @@ spec:
                   - -c
                   - |
                     doubts=0
-                    until corelog --cluster-key "$CORELOG_SECURITY_KEY" cluster safe-to-stop "$CORELOG_CLUSTER_BROKER" --patience 5s; do
-                      if [ $? = 1 ] && getent hosts {{ $name }}-brokers.{{ $domain }}; then doubts=0; else doubts=$((doubts + 1)); fi
+                    until answer=$(corelog --cluster-key "$CORELOG_SECURITY_KEY" cluster safe-to-stop "$CORELOG_CLUSTER_BROKER" --patience 5s 2>&1); do
+                      code=$?
+                      # No quorum needs a broker that has no data lane and has not joined, such as one that waits for a restore.
+                      case $(ls /var/lib/corelog/lanes):$answer in 0:*"(Recovering)"*) break ;; esac
+                      if [ $code = 1 ] && getent hosts {{ $name }}-brokers.{{ $domain }}; then doubts=0; else doubts=$((doubts + 1)); fi
                       [ $doubts -lt 6 ] || break
                     done
           securityContext:
