@@ -172,7 +172,27 @@ impl TestBroker {
     /// # Errors
     /// If the broker is not running.
     pub fn pause(&self) -> io::Result<()> {
-        self.signal("-STOP")
+        self.signal("-STOP")?;
+        // The threads stop one by one, and a shard could still answer a request in the meantime.
+        while self.has_running_thread() {
+            std::thread::yield_now();
+        }
+        Ok(())
+    }
+
+    fn has_running_thread(&self) -> bool {
+        let tasks = self
+            .process
+            .iter()
+            .flat_map(|process| fs::read_dir(format!("/proc/{}/task", process.id())));
+        let mut states = tasks
+            .flatten()
+            .flatten()
+            .flat_map(|task| fs::read_to_string(task.path().join("status")));
+        states.any(|status| {
+            ["State:\tR", "State:\tS"].iter().any(|state| status.contains(state))
+                && !status.contains("\tiou-")
+        })
     }
 
     /// Ends a [`pause`](Self::pause).
