@@ -11,6 +11,7 @@ mod incarnations;
 mod leader;
 pub mod log;
 pub mod model;
+pub mod moves;
 pub mod planted;
 pub mod properties;
 mod repair;

@@ -3,6 +3,7 @@
 //! - `corelog-model small [name] | large [name]`: explores bounds exhaustively, and prints the number of states.
 //! - `corelog-model cleaning`: explores the rules of cleaning, and finds their planted bugs.
 //! - `corelog-model transactions`: the same for the rules of transactions.
+//! - `corelog-model moves`: explores the larger bounds of a partition's move between lanes.
 //! - `corelog-model planted`: prints the shortest counterexample for each planted bug.
 //! - `corelog-model show <error>`: prints the steps of that counterexample.
 
@@ -13,6 +14,7 @@ use std::time::Instant;
 
 use corelog_model::cleaning::{self, Cleaning};
 use corelog_model::explorations::{Exploration, LARGE, SMALL};
+use corelog_model::moves::Move;
 use corelog_model::planted::Planted;
 use corelog_model::search::{Counterexample, count_states, explore, shortest_counterexample};
 use corelog_model::transactions::compaction::{self, Compaction};
@@ -29,6 +31,7 @@ fn main() -> ExitCode {
         ["cleaning"] => explore_cleaning(),
         ["transactions"] => explore_transactions(),
         ["restore"] => explore_restore(),
+        ["moves"] => holds(Move::LARGE),
         ["small"] => explore_each(&SMALL, ""),
         ["small", name] => explore_each(&SMALL, name),
         ["large"] => explore_each(&LARGE, ""),
@@ -37,7 +40,7 @@ fn main() -> ExitCode {
         ["show", name] => show(name),
         _ => {
             eprintln!(
-                "corelog-model small [name] | large [name] | cleaning | transactions | restore | planted | show <error>"
+                "corelog-model small [name] | large [name] | cleaning | transactions | restore | moves | planted | show <error>"
             );
             false
         }

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod cleaning;
+mod moves;
 mod planted;
 mod protocol;
 mod transactions;
