@@ -28,6 +28,7 @@ pub mod engine;
 mod error;
 pub mod group;
 mod leader;
+pub mod moves;
 mod net;
 mod partition;
 mod polled;

@@ -190,6 +190,14 @@ pub enum EntryError {
 }
 
 impl EntryHeader {
+    /// The lane's time after this entry, given its time before. A batch never sets that time back, because it keeps its
+    /// append time when its partition moves to another lane.
+    #[inline]
+    #[must_use]
+    pub fn lane_time_after(&self, before: i64) -> i64 {
+        if self.kind == EntryKind::Batch { before.max(self.append_time) } else { self.append_time }
+    }
+
     /// The header of a gap for 1 to [`GAP_LSNS_MAX`] entries of one epoch.
     #[must_use]
     pub const fn gap(lane: LaneId, epoch: Epoch, lsns: Range<Lsn>) -> Self {

@@ -47,6 +47,9 @@ pub const METRICS: &[(&str, &str, &str)] = &[
     ("batch_bytes_in", "produced_bytes_total", "Bytes of batches appended as leader."),
     ("batches_duplicate", "duplicate_batches_total", "Retries that were recognized, and not stored again."),
     ("batches_fenced", "fenced_batches_total", "Batches with an unknown outcome that were resolved as never stored."),
+    ("move_bytes_in", "moved_bytes_total", "Bytes of batches appended for partitions that are moving to another lane."),
+    ("move_seals_timed_out", "move_seal_timeouts_total", "Times that a moving partition resumed its writes because it had \
+        not switched lanes in time."),
     ("batches_offset_mismatch", "offset_mismatches_total", "Conditional appends that did not get their expected offset."),
     ("batches_unknown_producer", "unknown_producer_batches_total", "Batches of Kafka clients that \
         were stored although their producer was forgotten. Each may be a duplicate."),

@@ -60,7 +60,8 @@ impl Cause {
                 "busy core",
                 "The shard had more work than its core can do.",
                 "Send larger batches, spread the load with more partitions and `corelog cluster balance`, or add \
-                 shards. `corelog clients` shows whose work it is.",
+                 shards. `corelog clients` shows whose work it is. To get a topic away from a noisy neighbour, use \
+                 `corelog topic move TOPIC --pool POOL`; `corelog-tune plan --broker` proposes the pool.",
             ),
             Self::SegmentRoll => (
                 "segment roll",

@@ -157,7 +157,7 @@ pub enum ClusterCommand {
     ///
     /// New replicas copy the lane before the old ones are removed. The leader must stay, and a quorum of the new
     /// replicas must already exist, so replace one replica at a time. A single-replica lane can move to any broker. To
-    /// cancel, specify the current replicas or disk.
+    /// cancel, specify the current replicas or disk. To move partitions to another lane or core, use `corelog topic move`.
     Move {
         #[command(flatten)]
         which: LaneSelector,

@@ -1,6 +1,7 @@
-//! `corelog topic`: create, list, describe, alter, trim, copy, protect, delete and undelete.
+//! `corelog topic`: create, list, describe, alter, trim, copy, move, protect, delete and undelete.
 
 mod copy;
+mod moves;
 
 use clap::Subcommand;
 use corelog_admin::topic::{
@@ -26,6 +27,7 @@ pub enum TopicCommand {
     Alter(Guarded<AlterTopic>),
     Trim(Guarded<TrimTopic>),
     Copy(copy::CopyTopic),
+    Move(moves::MoveTopic),
     Protect(Guarded<ProtectTopic>),
     Unprotect(Guarded<UnprotectTopic>),
     Delete {
@@ -63,6 +65,7 @@ pub fn run(runner: Runner<'_>, command: &TopicCommand) -> Result<()> {
             }))
         }),
         TopicCommand::Copy(command) => copy::run(runner, command),
+        TopicCommand::Move(command) => moves::run(runner, command),
         TopicCommand::Protect(protect) => {
             runner.change(protect, of_topic(&protect.topic), |topic| {
                 format!("topic {} is protected against deletion", topic.name)

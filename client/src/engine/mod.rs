@@ -35,6 +35,7 @@
 //! | folder | owner | state |
 //! | --- | --- | --- |
 //! | [`transaction`] | the futures of an application | open transactions, their retries and outcomes |
+//! | [`moves`] | the future of an admin | the progress of a partition move |
 //! | `dispatch` | [`Engine`] | all owners below |
 //! | `worker` | `Workers` | leased queue records and their acks |
 //! | `group` | `Members` | sessions, partitions and commits in consumer groups |
@@ -52,6 +53,7 @@ mod connection;
 mod consumer;
 mod dispatch;
 mod group;
+pub mod moves;
 mod producer;
 mod step;
 pub mod transaction;

@@ -22,6 +22,9 @@ use crate::group::{
     GroupDescribeReply, GroupPartition, GroupPrune, GroupSummary, PartitionLag, RankedGroup, Reset,
     ResetTo,
 };
+use crate::moves::{
+    MoveEstimate, MoveListReply, MoveOutcome, MovePlan, MovePlanReply, MoveProgress, PartitionMove,
+};
 use crate::queue::{DeadLetters, QueueConfig, QueueSettings, QueueStart, QueueStatus, Redriven};
 use crate::transaction::{PartitionProducer, ProducerId, TransactionStatus};
 use crate::{
@@ -100,6 +103,12 @@ impl Admin {
         list_deleted_topics() -> Vec<crate::DeletedTopicSummary>;
         undelete_topic(id: crate::TopicId, name: &str) -> TopicInfo;
         purge_deleted_topics(ids: &[crate::TopicId]) -> ();
+        plan_moves(plan: MovePlan) -> MovePlanReply;
+        list_moves() -> MoveListReply;
+        other_lanes(topic: &str) -> Vec<crate::LaneId>;
+        estimate_move(planned: &PartitionMove) -> MoveEstimate;
+        run_move(planned: &PartitionMove, bytes_per_second: Option<u64>, on_progress: impl FnMut(MoveProgress)) -> MoveOutcome;
+        cancel_move(id: u64) -> ();
         offsets(topic: &str, partition: u32, at: Position) -> PartitionOffsets;
         offsets_of(topic: &str, partitions: &[u32], at: Position) -> Vec<PartitionOffsets>;
         delete_records(topic: &str, partition: u32, before: Offset) -> Offset;

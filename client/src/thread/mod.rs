@@ -21,6 +21,7 @@ mod group_ranking;
 mod io;
 mod lookup;
 mod mark;
+mod move_admin;
 mod notifications;
 mod poller;
 mod producer;

@@ -223,6 +223,17 @@ pub fn set_producer(batch: &mut [u8], id: ProducerId, epoch: u16, base_sequence:
     seal_body(batch);
 }
 
+/// Makes a finished batch one without a producer and outside any transaction, and updates its checksum.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+pub fn clear_producer(batch: &mut [u8]) {
+    batch[5] &= !BatchFlags::TRANSACTIONAL.0;
+    // The id, the epoch and the sequence are all -1.
+    batch[26..40].fill(0xff);
+    seal_body(batch);
+}
+
 /// Replaces the maximum timestamp of a finished batch, and updates its checksum.
 ///
 /// # Panics

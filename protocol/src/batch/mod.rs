@@ -35,8 +35,8 @@ pub use error::{BatchError, RecordFault};
 pub use header::{
     BATCH_FORMAT, BATCH_HEADER_BYTES, BatchFlags, BatchHeader, Compression,
     EMPTY_BATCH_OFFSETS_MAX, PRODUCER_EPOCH_MAX, RECORD_BYTES_MIN, RECORDS_PER_BATCH_MAX,
-    SEQUENCE_MAX, UnknownCompression, advance_sequence, empty_batch, highest_timestamp,
-    set_append_time, set_max_timestamp, set_producer,
+    SEQUENCE_MAX, UnknownCompression, advance_sequence, clear_producer, empty_batch,
+    highest_timestamp, set_append_time, set_max_timestamp, set_producer,
 };
 pub use marker::{MARKER_BYTES, TransactionOutcome};
 pub use record::{

@@ -26,6 +26,9 @@ pub(crate) mod groups;
 #[rustfmt::skip]
 #[path = "health_generated.rs"]
 pub(crate) mod health;
+#[rustfmt::skip]
+#[path = "moves_generated.rs"]
+pub(crate) mod moves;
 #[cfg(test)]
 #[rustfmt::skip]
 #[path = "produce_generated.rs"]

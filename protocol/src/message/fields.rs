@@ -4,7 +4,8 @@ use flatbuffers::{FlatBufferBuilder, Follow, ForwardsUOffset, Vector, WIPOffset}
 
 use super::{
     AckAction, Assigner, BucketAction, BucketIntegrity, BucketState, EditAction, GroupState,
-    HealingState, LeaseEnd, PendingState, Severity, SlowOutcome, TransactionState,
+    HealingState, LaneAddress, LeaseEnd, MoveAction, MovePhase, PendingState, Severity,
+    SlowOutcome, TransactionState,
 };
 use crate::ids::{
     BrokerId, Epoch, LaneId, NameTag, Offset, PartitionId, ProducerId, ShardId, TopicId,
@@ -87,6 +88,8 @@ field!([] HealingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *ow
 field!([] BucketAction, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] BucketIntegrity, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] BucketState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] MovePhase, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
+field!([] MoveAction, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] Assigner, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] GroupState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
 field!([] PendingState, u8, u8, |value| variant(&Self::ALL, value), |own, _| *own as u8);
@@ -128,6 +131,11 @@ field!(
     [] Option<Vec<PartitionId>>, Option<Vector<'a, u32>>, Option<WIPOffset<Vector<'a, u32>>>,
     |value| Ok(value.map(|ids| ids.iter().map(PartitionId).collect())),
     |own, builder| Some(builder.create_vector_from_iter(own.as_ref()?.iter().map(|id| id.0)))
+);
+field!(
+    [] LaneAddress, Option<<Self as Mirror>::Table<'a>>, Option<WIPOffset<<Self as Mirror>::Table<'a>>>,
+    |value| Self::from_table(value.ok_or(MalformedError::new("move: no lane"))?),
+    |own, builder| Some(own.to_table(builder))
 );
 field!(
     [T: Mirror] Option<T>, Option<T::Table<'a>>, Option<WIPOffset<T::Table<'a>>>,

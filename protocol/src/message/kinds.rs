@@ -35,6 +35,9 @@ frame_kinds! {
         ClientList = 88 => ClientListReply = 89, READS;
         BucketStatus = 90 => BucketStatusReply = 91, READS;
         BucketOperate = 92 => BucketOperateReply = 93, CHANGES;
+        MoveList = 78 => MoveListReply = 79, READS;
+        MovePlan = 80 => MovePlanReply = 81, READS if check_only is true;
+        MoveAdvance = 82 => MoveAdvanceReply = 83, CHANGES;
     }
 
     // A partition's leader handles these requests. Several requests in a family may have the same reply.
@@ -104,6 +107,17 @@ frame_kinds! {
             Changed: TransactionChanged = 115;
             List: TransactionListReply = 118;
             Producers: TransactionProducersReply = 120;
+        }
+
+        /// Any request that copies a moving partition. These go to a lane's leader, and are safe to repeat.
+        Move: MoveRequest {
+            Export: MoveExport = 84 => MoveExportReply, READS;
+            Import: MoveImport = 86 => MoveImportReply, READS;
+        }
+        /// Any reply to a request that copies a moving partition, except an error.
+        MoveReply {
+            Export: MoveExportReply = 85;
+            Import: MoveImportReply = 87;
         }
     }
 

@@ -24,6 +24,7 @@ mod healing;
 mod health;
 pub(crate) mod kinds;
 mod login;
+mod moves;
 mod operation;
 mod queues;
 mod session;
@@ -59,10 +60,11 @@ pub use groups::*;
 pub use healing::{HealingState, HealingStatus};
 pub use health::*;
 pub use kinds::{
-    AdminAnswer, AdminCall, DataReply, DataRequest, GroupReply, GroupRequest, QueueReply,
-    QueueRequest, RequestFamily, TransactionMessage, TransactionReply,
+    AdminAnswer, AdminCall, DataReply, DataRequest, GroupReply, GroupRequest, MoveReply,
+    MoveRequest, QueueReply, QueueRequest, RequestFamily, TransactionMessage, TransactionReply,
 };
 pub use login::{AuthChallenge, AuthResponse, CREDENTIALS_BYTES_MAX, Reauthenticate};
+pub use moves::*;
 pub use operation::{FailedPrecondition, Operate, OperateReply, Operation};
 pub use queues::*;
 pub use session::{ErrorReply, Hello, HelloReply, PROTOCOL_VERSION_MAX, PROTOCOL_VERSION_MIN};

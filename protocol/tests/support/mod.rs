@@ -11,6 +11,7 @@ mod bucket;
 mod cluster;
 mod groups;
 mod login;
+mod moves;
 mod queues;
 mod transactions;
 
@@ -31,6 +32,8 @@ use corelog_protocol::{Durability, ErrorCode};
 #[allow(unused_imports, reason = "each test uses a part")]
 pub use groups::*;
 pub use login::*;
+#[allow(unused_imports, reason = "each test uses a part")]
+pub use moves::*;
 pub use queues::*;
 pub use transactions::*;
 
@@ -717,6 +720,16 @@ macro_rules! for_each_message {
         $call!(SpaceReply: space_reply, space_reply_files);
         $call!(Health: health);
         $call!(HealthReply: health_reply, health_reply_uneven, health_reply_bucket, health_reply_topics);
+        $call!(MoveList: move_list);
+        $call!(MoveListReply: move_list_reply);
+        $call!(MovePlan: move_plan);
+        $call!(MovePlanReply: move_plan_reply);
+        $call!(MoveAdvance: move_advance);
+        $call!(MoveAdvanceReply: move_advance_reply, move_advance_reply_ended);
+        $call!(MoveExport: move_export);
+        $call!(MoveExportReply: move_export_reply);
+        $call!(MoveImport: move_import);
+        $call!(MoveImportReply: move_import_reply);
         $call!(BucketStatus: bucket_status);
         $call!(BucketStatusReply: bucket_status_reply, bucket_status_reply_none);
         $call!(BucketOperate: bucket_operate, bucket_operate_attach);

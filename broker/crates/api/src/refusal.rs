@@ -166,6 +166,13 @@ pub const MAJORITY_DOWN: Refusal = Refusal {
 pub const NOT_LEADER: Refusal =
     Refusal::retry_soon(ErrorCode::NotLeader, "this broker does not lead the partition");
 
+/// A switch usually takes two commits, which is less than an election.
+pub const MOVING: Refusal = Refusal {
+    message: "the partition is switching to another lane",
+    retry_after_ms: 10,
+    ..NOT_LEADER
+};
+
 pub const STOPPING: Refusal = Refusal {
     retry_after_ms: 1_000,
     ..Refusal::new(ErrorCode::Stopping, "the broker is stopping")

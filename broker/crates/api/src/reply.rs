@@ -8,7 +8,8 @@ use corelog_controller::nodes::Node;
 use corelog_controller::{LaneRecord, View};
 use corelog_protocol::ids::{BrokerId, LaneId, Offset, PartitionId};
 use corelog_protocol::message::{
-    AdminAnswer, FetchedPartition, GroupReply, OffsetsAnswer, QueueReply, TransactionReply,
+    AdminAnswer, FetchedPartition, GroupReply, MoveReply, OffsetsAnswer, QueueReply,
+    TransactionReply,
 };
 use corelog_protocol::produce::ProduceAck;
 
@@ -38,6 +39,7 @@ pub enum Reply {
     KafkaGroup(Box<KafkaGroupReply>),
     Queue(Box<QueueReply>),
     Transaction(Box<TransactionReply>),
+    Move(Box<MoveReply>),
     /// The reply to a change is sent once the change has taken effect on every shard. If users or ACL rules have
     /// changed, the broker also waits a bounded time for the other brokers before it replies.
     Admin(Box<AdminAnswer>),

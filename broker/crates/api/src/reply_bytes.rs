@@ -1,8 +1,8 @@
 //! Estimates the memory that a reply uses while it waits for a commit, or while it is in transit between two shards.
 
 use corelog_protocol::message::{
-    ACCESS_ENTRY_BYTES_MAX, AdminAnswer, GroupPartition, GroupReply, QueueFetchReply, QueueRecord,
-    QueueReply, TransactionReply, TransactionStatus,
+    ACCESS_ENTRY_BYTES_MAX, AdminAnswer, GroupPartition, GroupReply, MoveReply, QueueFetchReply,
+    QueueRecord, QueueReply, TransactionReply, TransactionStatus,
 };
 
 use crate::{Payload, Reply};
@@ -27,6 +27,9 @@ impl Reply {
                 }
                 TransactionReply::Producers(page) => size_of_val(&page.producers[..]),
             },
+            Self::Move(reply) if let MoveReply::Export(export) = &**reply => {
+                export.chunk.as_ref().map_or(0, Vec::len)
+            }
             Self::Admin(answer) if let AdminAnswer::AccessDescribe(page) = &**answer => {
                 page.entries() * ACCESS_ENTRY_BYTES_MAX
             }

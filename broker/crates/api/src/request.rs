@@ -8,8 +8,8 @@ use corelog_base::limits::{FETCH_BYTES_MAX, FRAME_BYTES_HARD};
 use corelog_controller::GroupConfigEdit;
 use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 use corelog_protocol::message::{
-    AdminCall, Call, DeleteRecords, Fetch, GroupRequest, OffsetsQuery, QueueRequest, TopicAlter,
-    TopicCreate, Watch,
+    AdminCall, Call, DeleteRecords, Fetch, GroupRequest, MoveRequest, OffsetsQuery, QueueRequest,
+    TopicAlter, TopicCreate, Watch,
 };
 use corelog_protocol::produce::{Intent, Produce};
 
@@ -29,6 +29,7 @@ pub enum Request {
     KafkaGroup(Box<KafkaGroupRequest>),
     Queue(Box<QueueRequest>),
     Transaction(Box<TransactionRequest>),
+    Move(Box<MoveRequest>),
     Admin(Box<AdminRequest>),
 }
 
@@ -202,7 +203,7 @@ impl Request {
     /// disconnected client a group member or a queue worker.
     pub fn outlives_connection(&self) -> bool {
         match self {
-            Self::Fetch(..) | Self::Watch(_) | Self::Offsets(_) => false,
+            Self::Fetch(..) | Self::Watch(_) | Self::Offsets(_) | Self::Move(_) => false,
             // Some admin requests change the metadata, so they must run. The others are read-only and cheap, so running
             // them does no harm.
             Self::Produce(_) | Self::DeleteRecords(_) | Self::Admin(_) => true,
@@ -231,6 +232,7 @@ impl Request {
             | Self::Watch(_)
             | Self::Offsets(_)
             | Self::DeleteRecords(_)
+            | Self::Move(_)
             | Self::Admin(_) => RequestClass::General,
         }
     }

@@ -249,6 +249,15 @@ pub enum Bug {
     /// The leader reports that an expected offset does not match although it does. Checked by `check/outcomes.rs` (I38):
     /// a refused conditional append names another end than the expected offset.
     MatchingOffsetRefused,
+    /// A lane accepts writes to a partition that it is handing over. Checked by `check/history.rs` (I39): an
+    /// acknowledged record is still there after its partition has moved.
+    SealedPartitionWritten,
+    /// A restarted broker serves a single-replica lane before it knows that a seal was committed. Checked like the above.
+    SealForgottenAtRestart,
+    /// A move leaves the producer entries behind. Checked by `check/history.rs` (I6): a retry is stored only once.
+    ProducersNotMoved,
+    /// A move copies aborted records. Checked by `check/transactions.rs` (T2): no reader gets an aborted record.
+    AbortedRecordsMoved,
     /// The last stable offset is past the first record of an open transaction. Checked by `check/transactions.rs` (T2):
     /// a reader gets no record of an open or aborted transaction.
     StableOffsetTooHigh,
@@ -370,6 +379,14 @@ impl Bug {
     /// Bugs in the outcomes of records, caught by the simulator with `--deadlines`.
     pub const OUTCOMES: &[Bug] =
         &[Bug::ExpiredRecordSent, Bug::StoredBatchFenced, Bug::MatchingOffsetRefused];
+
+    /// Bugs in the moves of partitions, caught by the simulator with `--moves`.
+    pub const MOVES: &[Bug] = &[
+        Bug::SealedPartitionWritten,
+        Bug::SealForgottenAtRestart,
+        Bug::ProducersNotMoved,
+        Bug::AbortedRecordsMoved,
+    ];
 
     /// Bugs that the single-broker simulator must catch.
     pub const ONE_BROKER: &[Bug] = &[

@@ -15,6 +15,7 @@ use corelog_protocol::pool::{FIRST_LANES_MAX, PoolName};
 use super::broker::BrokerRecord;
 use super::command::Command;
 use super::lane::{LaneRecord, LaneReplica};
+use super::moves::Selection;
 use super::operation::Observed;
 use super::state::{Outcome, State};
 use super::usage::Usage;
@@ -79,8 +80,8 @@ pub fn for_idle_shards(state: &State, broker: &BrokerRecord) -> Option<Operation
 /// Called before an ordinary topic grows to the given total number of partitions. Returns the command that adds lanes
 /// on more shards.
 ///
-/// A large host starts with few lanes, so that its partitions share fsyncs. But a partition never moves to another
-/// lane, so a topic can use all cores only if those cores have lanes before the partitions are created.
+/// A large host starts with few lanes, so that its partitions share fsyncs. But partitions do not move by
+/// themselves, so a topic uses all cores only if those cores have lanes before the partitions are created.
 pub fn for_topic(
     state: &State,
     observed: Observed<'_>,
@@ -98,6 +99,28 @@ pub fn for_topic(
     let mut brokers = brokers_for_new_lanes(state, observed);
     brokers.retain(|broker| has_replicas(state, broker.id));
     spread(state, observed.usage, limits, &brokers, None, useful.min(shard_total(&brokers, None)))
+}
+
+/// Returns the command that adds a lane if no existing lane at the destination can take some selected partition.
+pub fn for_move(
+    state: &State,
+    observed: Observed<'_>,
+    limits: LaneLimits,
+    selection: &Selection,
+) -> Option<Command> {
+    let routes = selection.plan(state).ok()?;
+    let lacking = routes.iter().find(|route| state.lane(route.target).is_none())?;
+    // A new lane must be able to take the partitions, or lanes would be added without end.
+    let sources = routes.iter().filter(|route| route.target == lacking.target);
+    let replicas_min =
+        sources.filter_map(|it| Some(state.lane(it.source)?.replicas.len())).max()?;
+    if replication_factor(state) < replicas_min {
+        return None;
+    }
+
+    let (brokers, pool) = (brokers_for_new_lanes(state, observed), selection.pool());
+    let missing = lacking.target.0 as usize - state.lanes().len();
+    spread(state, observed.usage, limits, &brokers, pool, state.lanes_for(pool).count() + missing)
 }
 
 /// Returns the command that brings a lane count closer to `wanted`. The count covers either one pool's lanes or the
@@ -236,8 +259,8 @@ pub struct LaneLimits {
 
 /// Returns the command that gives every shard one more lane to lead, if all lanes are full of partitions.
 ///
-/// A partition never moves to another lane. So enough lanes must exist when partitions are created, or those partitions
-/// cannot spread to cores and brokers that are added later.
+/// Partitions do not move by themselves. So enough lanes must exist when partitions are created, or those partitions do
+/// not spread to cores and brokers that are added later.
 pub fn for_many_partitions(
     state: &State,
     observed: Observed<'_>,

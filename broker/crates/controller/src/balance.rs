@@ -112,10 +112,10 @@ impl<'a> LoadDistribution<'a> {
     /// Collects all loads. Returns `None` while a lane is being transferred or is about to be, or while a load is
     /// unknown.
     fn of(state: &'a State, failover: &Failover, now: Monotonic) -> Option<Self> {
-        let is_handing_over = |id: BrokerId| {
+        let is_closed_for_move = |id: BrokerId| {
             failover.brokers.should_not_lead(id, now, state) || failover.brokers.is_unfit(id)
         };
-        if state.brokers().any(|broker| is_handing_over(broker.id)) {
+        if state.brokers().any(|broker| is_closed_for_move(broker.id)) {
             return None;
         }
 

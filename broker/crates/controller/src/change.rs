@@ -32,6 +32,8 @@
 //! tag 85, tag 86:       as tag 2 and tag 13, then grace_ms u64
 //! tag 87 TopicUndelete: topic u32, name
 //! tag 88 TopicsPurge:   count u32, count x topic u32
+//! tag 90 MovesPlan:     a selection, see `moves/plan.rs`
+//! tag 91 MoveStep:      move u64, step
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
 //!           7 dry run succeeded, 8 failed precondition, 9 to 11 keys would move, 12 quorum too small,
 //!           13 refused change of access, with its reason as u8, 14 share used up, 15 protected
@@ -57,6 +59,7 @@ use super::group_configs::GroupConfigEdit;
 use super::operation::{self, Observed};
 use super::state::{Outcome, State};
 use super::topic::{KeyConflict, Topic, TopicChanges};
+use crate::moves::{MoveStep, Selection};
 
 const FORMAT: u8 = 3;
 
@@ -95,6 +98,14 @@ pub enum Change {
         name: Box<str>,
         changes: TopicChanges,
         edits: Vec<ConfigEdit>,
+    },
+    /// Chooses target lanes for some partitions, and records their moves.
+    MovesPlan {
+        selection: Selection,
+    },
+    MoveStep {
+        id: u64,
+        step: MoveStep,
     },
     /// Gives a dead-letter topic a partition in this lane, and creates the topic if necessary.
     TopicExtend {
@@ -226,6 +237,10 @@ impl Change {
                 }
                 Ok(state.topics_purge(topics.clone(), PurgeReason::Requested))
             }
+            Self::MovesPlan { selection } => {
+                Ok(Command::MovesPlan { routes: selection.plan(state).or(Err(Outcome::Invalid))? })
+            }
+            &Self::MoveStep { id, step } => Ok(Command::MoveStep { id, step }),
             Self::TopicAlter { name, changes, edits } => state.topic_alter(name, *changes, edits),
             Self::TopicExtend { name, lane, creator } => {
                 let command = state.topic_extend(name, *lane)?.with_creator(creator.as_ref());
@@ -327,6 +342,8 @@ impl Variants for Change {
             Self::TopicDeleteById { .. } => 86,
             Self::TopicUndelete { .. } => 87,
             Self::TopicsPurge { .. } => 88,
+            Self::MovesPlan { .. } => 90,
+            Self::MoveStep { .. } => 91,
             Self::Access { .. } => 14,
             Self::Bucket { .. } => 65,
             Self::Charged { .. } => 40,
@@ -369,6 +386,8 @@ impl Variants for Change {
                 writer.put(name);
             }
             Self::TopicsPurge { topics } => writer.put(topics),
+            Self::MovesPlan { selection } => writer.put(selection),
+            Self::MoveStep { id, step } => writer.put(&(*id, *step)),
             Self::TopicAlter { name, changes, edits } => {
                 writer.put(name);
                 writer.put(changes);
@@ -461,6 +480,8 @@ impl Variants for Change {
             },
             87 => Self::TopicUndelete { topic: reader.get()?, name: read_name(reader)? },
             88 => Self::TopicsPurge { topics: reader.get()? },
+            90 => Self::MovesPlan { selection: reader.get()? },
+            91 => Self::MoveStep { id: reader.get()?, step: reader.get()? },
             14 => Self::Access { now: reader.get()?, edits: reader.get()? },
             65 => Self::Bucket { change: reader.get()? },
             40 => {

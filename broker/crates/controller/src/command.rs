@@ -42,6 +42,9 @@
 //! tag 85 TopicDelete:       topic u32, deleted_at i64, grace_ms u64
 //! tag 86 TopicUndelete:     topic u32, name
 //! tag 87 TopicsPurge:       count u32, count x topic u32, reason u8, version_max u64
+//! tag 90 MovesPlan:         count u32, count x route
+//! tag 91 MoveStep:          move u64, step                      see `moves/mod.rs`
+//! route:    source lane u32, target lane u32, count u32, count x partition u32
 //! configs:  count u8, count x (key u8, value)                   the keys are in `config/key.rs`
 //! edits:    count u32, count x (action u8, key u8, value)
 //! changes:  for each setting 0 u8, or 1 u8 and the new value; then force u8. The settings: partitions u32,
@@ -82,6 +85,7 @@ use super::deleted::PurgeReason;
 use super::group_configs::GroupConfigEdit;
 use super::lane::{LaneReplica, is_valid_replica_set};
 use super::topic::{TopicChanges, is_valid_name};
+use crate::moves::{MoveStep, Route};
 
 pub const FORMAT: u8 = 5;
 
@@ -150,6 +154,14 @@ pub enum Command {
         topics: Vec<TopicId>,
         reason: PurgeReason,
         version_max: u64,
+    },
+    /// Records new moves, without starting them.
+    MovesPlan {
+        routes: Vec<Route>,
+    },
+    MoveStep {
+        id: u64,
+        step: MoveStep,
     },
     /// Changes settings or adds partitions. Identifies the topic by id, so that it never affects a newer topic of the
     /// same name.
@@ -403,6 +415,8 @@ variants!(Command {
     85 => TopicDelete { topic, deleted_at, grace_ms },
     86 => TopicUndelete { topic, name(read_name) },
     87 => TopicsPurge { topics, reason, version_max },
+    90 => MovesPlan { routes },
+    91 => MoveStep { id, step },
 });
 
 pub(crate) fn read_marks(reader: &mut Reader<'_>) -> Result<Vec<u64>, DecodeError> {

@@ -32,6 +32,7 @@ mod lane;
 pub mod listeners;
 pub mod membership;
 pub mod metadata;
+pub mod moves;
 pub mod nodes;
 mod operation;
 pub mod placement;

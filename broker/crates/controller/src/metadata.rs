@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::limits::CLUSTER_VERSION;
+use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, TopicId};
 
 use super::command::Command;
 use super::deleted::Purge;
+use super::moves::Move;
 use super::raft::{LogReplay, Payload, Recovered};
 use super::state::{Outcome, State};
 use super::view::View;
@@ -80,11 +82,18 @@ impl Metadata {
     }
 
     /// Looks at the recovered commands that are not known to be committed, and returns the version of the last one that
-    /// changes this broker's replicas. Returns 0 if there is none.
+    /// changes this broker's replicas, or a move of partitions between them. Returns 0 if there is none.
     fn last_uncommitted_placement(&self, recovered: &Recovered) -> u64 {
-        let placements = |state: &State| -> Vec<_> {
-            let lanes = state.lanes().iter();
-            lanes.filter_map(|lane| Some((lane.id, lane.placement(self.me)?))).collect()
+        let placements = |state: &State| {
+            let placement = |lane| Some((lane, state.lane(lane)?.placement(self.me)?));
+            let replicas =
+                Vec::from_iter(state.lanes().iter().filter_map(|lane| placement(lane.id)));
+
+            // A single-replica lane has no election that would bring its view up to date, so it could forget a seal.
+            let is_here =
+                |it: &&Move| placement(it.route.source).or(placement(it.route.target)).is_some();
+            let is_relevant = |it: &&Move| is_here(it) && !is_planted(Bug::SealForgottenAtRestart);
+            (replicas, Vec::from_iter(state.moves().started().filter(is_relevant).cloned()))
         };
         let (mut state, mut version) = (self.state.clone(), 0);
         for entry in &recovered.log {
@@ -122,12 +131,17 @@ impl Metadata {
             return None;
         };
         let mut purges = Vec::new();
+        let moves = self.state.moves().clone();
         let outcome = self.state.apply_and_list_purges(&command, &mut purges);
         self.has_changed = true;
         if let Outcome::Done(topic) = outcome {
             self.changed_topics.push(topic);
         }
         self.changed_topics.extend(purges.iter().map(|purge| purge.deleted.topic.id));
+        let started = self.state.moves().started_except(&moves);
+        for changed in started.chain(moves.started_except(self.state.moves())) {
+            self.changed_topics.extend(self.state.topics_of(&changed.route));
+        }
 
         // Check the state rather than the command, because the appointment may have been rejected.
         if let Command::LaneLeader { lane, .. } = command

@@ -13,6 +13,7 @@ use corelog_base::io::connection::ListenerName;
 use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 
 use crate::broker::BrokerRecord;
+use crate::topic::LaneAssignment;
 use crate::view::View;
 
 /// Maximum length of an advertised host, which is the longest valid DNS name.
@@ -206,16 +207,16 @@ impl View {
             .find(is_in_rack)
     }
 
-    /// The leader epoch of this lane's partitions, in Kafka's terms.
+    /// A partition's leader epoch, in Kafka's terms.
     ///
     /// On a standalone broker, the epochs in the metadata never change, while the epochs in the batches increase with
     /// each startup. A client may remember the epochs of batches and ignore metadata that has a lower epoch, so a
     /// standalone broker reports [`NO_LEADER_EPOCH`]. A cluster must not do the same for a single-replica lane, because
     /// franz-go would keep using that lane's former leader forever.
-    pub fn kafka_leader_epoch(&self, lane: LaneId) -> i32 {
+    pub fn kafka_leader_epoch(&self, assignment: LaneAssignment) -> i32 {
         let has_epochs = self.single_broker().is_none();
-        let lane = self.lane(lane).filter(|_| has_epochs);
-        lane.and_then(|lane| i32::try_from(lane.epoch.0).ok()).unwrap_or(NO_LEADER_EPOCH)
+        let lane = self.lane(assignment.lane).filter(|_| has_epochs);
+        lane.and_then(|lane| assignment.kafka_epoch(lane.epoch)).unwrap_or(NO_LEADER_EPOCH)
     }
 
     pub fn broker_or_single(&self, id: BrokerId) -> Option<&BrokerRecord> {
@@ -254,8 +255,9 @@ mod tests {
         state.apply(&boot_command(&brokers.each_ref(), 1, 3));
         let (lane, epoch) = (LaneId(5), Epoch(2));
         state.apply(&Command::LaneFence { lane, epoch });
+        let moved = LaneAssignment { lane, epoch_base: 20 };
         let fenced = View::new(BrokerId(2), state.clone(), 0, vec![]);
-        assert_eq!((fenced.leader_node(lane), fenced.kafka_leader_epoch(lane)), (None, 2));
+        assert_eq!((fenced.leader_node(lane), fenced.kafka_leader_epoch(moved)), (None, 22));
 
         let position = Position::default();
         state.apply(&Command::LaneLeader { lane, epoch, broker: BrokerId(2), position });
@@ -283,7 +285,10 @@ mod tests {
         let view = View::new(own.id, state, 0, vec![]).with_single_broker(own);
         assert_eq!(places(&view), [(1000, "host1", 9000), (1001, "host1", 9001)]);
         assert_eq!(view.leader_node(LaneId(2)).map(|node| node.id), Some(1001));
-        assert_eq!(view.kafka_leader_epoch(LaneId(2)), NO_LEADER_EPOCH);
+        assert_eq!(
+            view.kafka_leader_epoch(LaneAssignment { lane: LaneId(2), epoch_base: 20 }),
+            NO_LEADER_EPOCH
+        );
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! This file handles topics and partitions. `brokers.rs` and `lanes.rs` hold the rules for brokers and lanes,
 //! `files.rs` those for disks and erasure, `deletion.rs` those for deleted topics, `creators.rs` the partition quota,
-//! and `shares.rs` the per-account shares. `admissions.rs` lets empty disks replace lost ones, `naming.rs` decides how
+//! and `shares.rs` the per-account shares. `moves.rs` moves partitions between lanes, `admissions.rs` lets empty disks replace lost ones, `naming.rs` decides how
 //! certificates map to principals, and `image.rs` serializes the state for snapshots.
 
 mod admissions;
@@ -12,6 +12,7 @@ mod deletion;
 mod files;
 mod image;
 mod lanes;
+mod moves;
 mod naming;
 mod pools;
 mod shares;
@@ -117,6 +118,7 @@ pub struct State {
     /// here, never merely because the partition is missing elsewhere.
     purged: Vec<PartitionRange>,
     access: AccessTable,
+    moves: crate::moves::Moves,
 }
 
 impl State {
@@ -411,6 +413,8 @@ impl State {
             Command::TopicsPurge { topics, reason, version_max } => {
                 self.purge(topics, *reason, *version_max, purges)
             }
+            Command::MovesPlan { routes } => self.plan_moves(routes),
+            &Command::MoveStep { id, step } => self.step_move(id, step),
             Command::TopicAlter { topic, changes, edits, lanes_from, lanes } => {
                 self.alter(*topic, *changes, edits, *lanes_from, lanes)
             }
@@ -520,6 +524,7 @@ impl State {
             configs: configs.clone(),
             ranges: vec![range],
             assignments: links,
+            other_lanes: Vec::new(),
             has_ordered_queue: false,
             queues_digest: 0,
             queue_marks: Vec::new(),
@@ -654,7 +659,7 @@ impl State {
         for lane in lanes {
             self.partition_counts[lane.0 as usize - 1] += 1;
         }
-        let links = lanes.iter().map(|&lane| LaneAssignment { lane }).collect();
+        let links = lanes.iter().map(|&lane| LaneAssignment { lane, epoch_base: 0 }).collect();
         (range, links)
     }
 }

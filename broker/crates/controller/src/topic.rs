@@ -2,7 +2,7 @@
 
 use corelog_base::limits::{BODY_BYTES_HARD, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
 use corelog_protocol::compression::UNPACKED_BYTES_MAX;
-use corelog_protocol::ids::{LaneId, NameTag, PartitionId, TopicId};
+use corelog_protocol::ids::{Epoch, LaneId, NameTag, PartitionId, TopicId};
 pub use corelog_protocol::message::TopicChanges;
 use corelog_protocol::message::{Cleanup, CleanupPolicy};
 
@@ -116,10 +116,23 @@ pub fn is_valid_name(name: &str) -> bool {
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
-/// The lane that stores a partition. A partition stays in the same lane for its whole life.
+/// Serialized size of one item of [`Topic::other_lanes`].
+pub(crate) const OTHER_LANE_BYTES: usize = 8;
+
+/// The lane that stores a partition. Only a move changes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LaneAssignment {
     pub lane: LaneId,
+    /// Added to the lane's epoch to get the partition's leader epoch for Kafka clients. A move raises it, so that the
+    /// leader epoch never decreases. 0 if the partition has never moved.
+    pub epoch_base: u32,
+}
+
+impl LaneAssignment {
+    /// Converts an epoch of the lane to the partition's leader epoch for Kafka clients. `None` if that overflows.
+    pub fn kafka_epoch(self, lane_epoch: Epoch) -> Option<i32> {
+        lane_epoch.0.checked_add(self.epoch_base.into())?.try_into().ok()
+    }
 }
 
 /// Consecutive partition ids: `first..first + count`.
@@ -155,6 +168,9 @@ pub struct Topic {
     pub ranges: Vec<PartitionRange>,
     /// Lane of each partition, in the order of `ranges`.
     pub assignments: Vec<LaneAssignment>,
+    /// The lanes that have held a copy of a partition, besides its assigned lane: the lanes that it has left, and the
+    /// targets of its started or canceled moves. Sorted.
+    pub other_lanes: Vec<(PartitionId, LaneId)>,
     /// Whether one of the topic's queues delivers in key order. The leader of partition 0 keeps this up to date.
     pub has_ordered_queue: bool,
     /// A checksum of the topic's queue names, or 0 if unknown. The leader of partition 0 keeps this up to date while
@@ -194,7 +210,11 @@ pub struct LocalRetention {
 impl Topic {
     /// The number of bytes that this topic counts toward `CONFIG_BYTES_MAX`.
     pub(crate) fn config_bytes(&self) -> usize {
-        self.configs.stored_bytes() + self.mark_bytes()
+        let other_lane_bytes = match self.other_lanes.len() {
+            0 => 0,
+            count => size_of::<u32>() + count * OTHER_LANE_BYTES,
+        };
+        self.configs.stored_bytes() + self.mark_bytes() + other_lane_bytes
     }
 
     pub(crate) fn mark_bytes(&self) -> usize {
@@ -296,8 +316,7 @@ impl Topic {
         }
         if configs.pool() != self.configs.pool() {
             return Err(
-                "the pool of a topic cannot change, since partitions stay in their lanes: create another \
-                 topic and fill it with `corelog topic copy OLD --to NEW --from THIS_CLUSTER`, or list this topic's lanes in the brokers' `pools`",
+                "the pool cannot be altered directly: run `corelog topic move TOPIC` with `--pool POOL` or `--no-pool`",
             );
         }
         let settings = checked(configs.settings(changed.partitions))?;
@@ -307,6 +326,18 @@ impl Topic {
     /// The lane that stores the partition's new records. `None` if the topic does not have this partition.
     pub fn assignment(&self, partition: PartitionId) -> Option<LaneAssignment> {
         self.assignments.get(self.index_of(partition)? as usize).copied()
+    }
+
+    pub fn has_other_lane(&self, partition: PartitionId, lane: LaneId) -> bool {
+        self.other_lanes.binary_search(&(partition, lane)).is_ok()
+    }
+
+    /// The partition's assigned lane, followed by its [`Self::other_lanes`].
+    pub fn lanes_of(&self, partition: PartitionId) -> impl Iterator<Item = LaneId> {
+        let first = self.other_lanes.partition_point(|(id, _)| *id < partition);
+        let others = self.other_lanes[first..].iter().take_while(move |(id, _)| *id == partition);
+        let assigned = self.assignment(partition).map(|assignment| assignment.lane);
+        assigned.into_iter().chain(others.map(|(_, lane)| *lane))
     }
 
     /// The partition's number within this topic.

@@ -323,6 +323,15 @@ fn check_activity(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
                 the broker, before it fails to create a segment";
             cx.add(Condition::OpenFilesScarce, id, summary, advice);
         }
+        Fault::MoveInterrupted { topic } => {
+            let topic = topic.escape_debug();
+            let summary = format!("the move of topic {topic} to another lane was interrupted");
+            let advice = format!(
+                "run `corelog topic move {topic} --resume`, or `--cancel` to give up its target lane for good; until then its \
+                 partitions are served as before, but keep their tombstones"
+            );
+            cx.add(Condition::MoveInterrupted, topic.to_string(), summary, &advice);
+        }
         Fault::PurgedEarly { count, topic, cause } => {
             let others = match count {
                 0 | 1 => String::new(),

@@ -1,16 +1,18 @@
-//! Finds each lane's busiest partitions, and builds the remark about hot partitions that share a lane.
+//! Finds each lane's busiest partitions, and builds the remark about hot partitions that share a core.
 //!
-//! A partition never leaves its lane, and each lane is led by a single core, so no amount of balancing can separate two
-//! hot partitions in the same lane.
+//! Each lane is led by a single core, so balancing the leaders cannot separate two hot partitions in the same lane. Only
+//! an operator's move can.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::codec::fields;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::LOAD_NOISE;
-use corelog_controller::State;
-use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_controller::moves::addable_lanes;
+use corelog_controller::topic::is_internal_name;
+use corelog_controller::{LaneRecord, State};
+use corelog_protocol::ids::{BrokerId, LaneId, PartitionId, ShardId};
 use corelog_protocol::message::{TOPIC_LOADS_MAX, TopicLoad};
 use corelog_replica::{Rates, Traffic};
 
@@ -143,38 +145,91 @@ pub(super) fn sum_of<'a>(
     BusyLane { lane, rates, partitions: busiest_first(partitions) }
 }
 
-/// Describes the busiest of the lanes that have two hot partitions and carry more than 1.5 times the average load per
-/// core.
-pub(super) fn remark(state: &State, reports: &[&BrokerReport]) -> Option<String> {
-    let mut loads: BTreeMap<LaneId, u128> = BTreeMap::new();
-    for part in reports.iter().flat_map(|report| &report.busy_lanes) {
-        *loads.entry(part.lane).or_default() += u128::from(load(part.rates));
+/// A lane's leader, and the lane's shard there.
+type Core = (BrokerId, ShardId);
+
+fn core_of(facts: &ClusterFacts, lane: LaneId) -> Option<Core> {
+    let record = facts.view.lane(lane)?;
+    let leader = record.leader_id().unwrap_or(record.preferred_leader());
+    let layout = facts.view.broker(leader).unwrap_or(&facts.own_record).layout();
+    Some((leader, facts.view.lane_shard(lane, layout)))
+}
+
+/// Describes the busiest of the cores that have two hot partitions and more than 1.5 times the average load.
+pub(super) fn remark(facts: &ClusterFacts, reports: &[&BrokerReport]) -> Option<String> {
+    let state = facts.view.state();
+    let lanes = || reports.iter().flat_map(|report| &report.busy_lanes);
+    let mut loads: BTreeMap<Core, u128> = BTreeMap::new();
+    for (core, lane) in lanes().filter_map(|lane| Some((core_of(facts, lane.lane)?, lane))) {
+        *loads.entry(core).or_default() += u128::from(load(lane.rates));
     }
     let total: u128 = loads.values().sum();
     let cores: usize = reports.iter().map(|report| report.busy_percent.len()).sum();
 
-    let mut heavy: Vec<(LaneId, u128)> = loads.into_iter().collect();
+    let mut heavy: Vec<(Core, u128)> = loads.clone().into_iter().collect();
     heavy.retain(|(_, load)| 2 * load * cores as u128 > 3 * total);
     heavy.sort_by_key(|(_, load)| Reverse(*load));
 
-    heavy.into_iter().find_map(|(lane, lane_load)| {
-        let partitions = sum_of(lane, reports.iter().copied()).partitions;
+    heavy.into_iter().find_map(|(core, core_load)| {
+        let own = lanes().map(|lane| lane.lane).filter(|lane| core_of(facts, *lane) == Some(core));
+        let own = BTreeSet::from_iter(own).into_iter();
+        let partitions = busiest_first(own.flat_map(|lane| sum_of(lane, reports.iter().copied()).partitions));
         let [(first, first_rates), (second, second_rates), ..] = partitions[..] else { return None };
-        // If nearly all of a lane's load comes from one partition, that partition would be just as hot in any other
-        // lane.
-        let is_shared = lane_load > u128::from(load(first_rates)) * 5 / 4;
-        let name = |partition| {
+        // If nearly all of a core's load comes from one partition, that partition would be just as hot on any other.
+        if core_load <= u128::from(load(first_rates)) * 5 / 4 || load(second_rates) <= LOAD_NOISE {
+            return None;
+        }
+
+        // The rates are a few seconds old, so one of the two may have moved since, or be moving now.
+        let describe = |partition| {
             let topic = state.topic_of(partition)?;
-            let index = topic.partitions().position(|(id, _)| id == partition)?;
-            Some(format!("{}/{index}", topic.name))
+            let lane = topic.assignment(partition)?.lane;
+            let name = format!("{}/{}", topic.name, topic.index_of(partition)?);
+            let is_moving = state.moves().started_for(partition).is_some();
+            (core_of(facts, lane) == Some(core) && !is_moving).then_some((name, lane))
         };
-        let (first, second) = (name(first)?, name(second)?);
-        (is_shared && load(second_rates) > LOAD_NOISE).then(|| {
-            let percent = 100 * lane_load / total;
-            format!(
-                "the hot partitions {first} and {second} share lane {lane}, so one of {cores} cores has \
-                 {percent} % of the load; partitions stay in their lanes, and new ones go to the emptiest"
-            )
-        })
+        let ((first_name, lane), (second_name, second_lane)) = (describe(first)?, describe(second)?);
+        let shared = if lane == second_lane { format!("lane {lane}") } else { "a core".into() };
+        let advice = [second, first].into_iter().find_map(|id| move_to_idle_core(facts, &loads, id));
+        Some(format!(
+            "the hot partitions {first_name} and {second_name} share {shared}, so one of {cores} cores has {} % of the \
+             load; {}",
+            100 * core_load / total,
+            advice.as_deref().unwrap_or("no idle core has a lane that could take one of them"),
+        ))
     })
+}
+
+/// The command that moves a partition to the least loaded core of its pool, if that has less than half the load.
+fn move_to_idle_core(
+    facts: &ClusterFacts,
+    loads: &BTreeMap<Core, u128>,
+    partition: PartitionId,
+) -> Option<String> {
+    let state = facts.view.state();
+    let load_of = |lane| Some(loads.get(&core_of(facts, lane)?).copied().unwrap_or(0));
+    let topic = state.topic_of(partition).filter(|topic| !is_internal_name(&topic.name))?;
+    let source = state.lane(topic.assignment(partition)?.lane)?;
+    let source_load = load_of(source.id)?;
+
+    let is_better = |lane: &&LaneRecord| {
+        load_of(lane.id).is_some_and(|load| 2 * load < source_load)
+            && lane.replicas.len() >= source.replicas.len()
+            && !topic.has_other_lane(partition, lane.id)
+    };
+    let lanes = state.lanes_for(source.pool()).filter(is_better);
+    let best = lanes
+        .map(|lane| lane.id)
+        .min_by_key(|lane| (load_of(*lane), state.partition_count_of(*lane)));
+
+    // If the partition has been in all lanes of the idle cores, the move can add a lane.
+    let shard_of = |lane| facts.view.lane_shard(lane, facts.own_record.layout());
+    let has_used_lanes = topic.lanes_of(partition).count() > 1 && source.pool().is_none();
+    let new =
+        addable_lanes(state).find(|lane| has_used_lanes && shard_of(*lane) != shard_of(source.id));
+    let target = best.or(new)?;
+    let (name, number) = (&topic.name, topic.index_of(partition)?);
+    Some(format!(
+        "separate them with `corelog topic move {name} --partition {number} --to-lane {target}`"
+    ))
 }

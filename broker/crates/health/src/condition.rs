@@ -49,6 +49,7 @@ conditions! {
     RestorePointOld: "restore_point_old", Degraded;
     DiskNearlyFull: "disk_nearly_full", Degraded;
     FreedEarly: "freed_early", Degraded;
+    MoveInterrupted: "move_interrupted", Degraded;
     DiskThrottled: "disk_throttled", Degraded;
     DiskQuotaFull: "disk_quota_full", Degraded;
     DiskQuotaNearlyFull: "disk_quota_nearly_full", Degraded;

@@ -139,7 +139,7 @@ impl Evaluator {
         self.access.apply(&mut evaluation);
 
         let reports: Vec<&BrokerReport> = evaluation.reports().map(|(_, report)| report).collect();
-        self.uneven_load = busy_lanes::remark(facts.view.state(), &reports).unwrap_or_default();
+        self.uneven_load = busy_lanes::remark(facts, &reports).unwrap_or_default();
         self.unreachable = evaluation.unreachable;
         let mut before = std::mem::replace(&mut self.findings, evaluation.findings);
         let mut changes = Vec::new();

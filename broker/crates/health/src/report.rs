@@ -279,6 +279,10 @@ pub enum Fault {
         topic: Box<str>,
         cause: Box<str>,
     },
+    /// No client is working on a move of this topic's partitions.
+    MoveInterrupted {
+        topic: Box<str>,
+    },
     /// Disk space was needed, so the sender freed these trimmed or expired offsets before a restore point had them.
     FreedEarly {
         partition: PartitionId,
@@ -458,4 +462,5 @@ variants!(Fault {
     70 => PurgedEarly { count, topic, cause },
     71 => FreedEarly { partition, first, last },
     80 => PoolForwarded { pool },
+    90 => MoveInterrupted { topic },
 });

@@ -3,9 +3,9 @@
 //! The protocol often allows several correct responses, and libraries differ in which ones they handle. Wherever a
 //! translation checks the family, a comment describes the client behavior that it works around.
 
+use corelog_controller::LaneAssignment;
 use corelog_controller::nodes::NO_LEADER_EPOCH;
 use corelog_controller::view::View;
-use corelog_protocol::ids::LaneId;
 
 /// The first release of librdkafka that accepts the leader epoch -1 after a real epoch.
 const NO_EPOCH_FROM: (u32, u32) = (2, 8);
@@ -47,18 +47,18 @@ impl ClientFamily {
         matches!(self, Self::Librdkafka | Self::OldLibrdkafka)
     }
 
-    /// The leader epoch that Metadata reports to this client for a lane's partitions.
+    /// The leader epoch that Metadata reports to this client for a partition.
     ///
     /// No client needs epochs, because a quorum confirms each response and a record that a consumer has seen is never
     /// truncated. Epochs even harm Java and librdkafka. Both clients ignore a leader whose epoch has decreased, which
     /// can happen when a topic is recreated. If the recreated topic has a higher epoch instead, they move the consumer
     /// to the end of the new topic.
-    pub(crate) fn leader_epoch(self, view: &View, lane: LaneId) -> i32 {
+    pub(crate) fn leader_epoch(self, view: &View, assignment: LaneAssignment) -> i32 {
         match self {
             Self::Unnamed | Self::Java | Self::Librdkafka => NO_LEADER_EPOCH,
             // franz-go and older librdkafka never accept -1 after a real epoch, and librdkafka 2.6 follows a change
             // only if the epoch increases.
-            Self::OldLibrdkafka | Self::Other => view.kafka_leader_epoch(lane),
+            Self::OldLibrdkafka | Self::Other => view.kafka_leader_epoch(assignment),
         }
     }
 }

@@ -304,8 +304,7 @@ impl Session {
         for answer in answers {
             let partition = self.due.pop_front().expect("only due partitions are read");
             let entry = find(&mut self.entries, partition).expect("a due partition has an entry");
-            let has_records =
-                matches!(&answer.records, Records::Stored(batches) if !batches.is_empty());
+            let has_records = matches!(&answer.records, Records::Stored(batches) | Records::StoredWithEpoch { batches, .. } if !batches.is_empty());
             are_needed.push(entry.on_answer(answer) || has_records);
             match has_records {
                 true => served.push(partition),

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use corelog_controller::LaneAssignment;
 use corelog_controller::topic::Topic;
 use corelog_controller::view::View;
-use corelog_protocol::ids::{ClusterId, LaneId, PartitionId, TopicId};
+use corelog_protocol::ids::{ClusterId, PartitionId, TopicId};
 use corelog_protocol::message::is_state_topic;
 
 use crate::KafkaError;
@@ -16,7 +17,7 @@ use crate::codec::Uuid;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Partition {
     pub id: PartitionId,
-    pub lane: LaneId,
+    pub assignment: LaneAssignment,
 }
 
 /// Returns the cluster's id as Kafka prints it: 22 characters.
@@ -80,8 +81,8 @@ pub fn topic_by_uuid(
 pub fn partition(topic: &Topic, index: i32) -> Result<Partition, KafkaError> {
     let find = || {
         let index = u32::try_from(index).ok()?;
-        let lane = topic.assignments.get(index as usize)?.lane;
-        Some(Partition { id: topic.partition(index)?, lane })
+        let assignment = *topic.assignments.get(index as usize)?;
+        Some(Partition { id: topic.partition(index)?, assignment })
     };
     find().ok_or(KafkaError::UNKNOWN_TOPIC_OR_PARTITION)
 }

@@ -72,7 +72,7 @@ use corelog_base::io::random::Random;
 use corelog_protocol::secret::Secret;
 pub use disk_copy::CopyState;
 use disk_copy::DiskCopy;
-pub use format::transactions::{LaneTransaction, TransactionEntry, TransactionNumber};
+pub use format::transactions::{Handover, LaneTransaction, TransactionEntry, TransactionNumber};
 use housekeeping::CheckpointSchedule;
 use read::{BucketReads, Reads};
 pub use read::{ColdFetch, ColdPartition, ReadFailure, TimestampFilter};

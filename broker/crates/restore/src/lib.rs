@@ -267,7 +267,10 @@ async fn copy_point(
     let all = metadata.stored_topics().flat_map(|topic| topic.partitions());
     let mut partitions: BTreeMap<_, _> =
         all.map(|(id, _)| (id, PartitionBounds::default())).collect();
-    partitions.extend(chosen.lanes.iter().flat_map(LaneRestore::partitions));
+    for lane in &chosen.lanes {
+        let is_assigned = |(id, _): &(PartitionId, _)| !metadata.is_former_lane(*id, lane.lane());
+        partitions.extend(lane.partitions().filter(is_assigned));
+    }
 
     // Each generation since the restore point may have been claimed by another restore. Clients may have seen the
     // offsets of those clusters too, so the offset jump must skip past all of them.

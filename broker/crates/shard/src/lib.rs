@@ -47,6 +47,7 @@ mod cluster;
 mod data;
 mod hosted;
 mod lanes;
+mod moves;
 mod observe;
 mod route;
 mod state;

@@ -16,11 +16,11 @@ use corelog_protocol::message::{
     AuthChallenge, AuthResponse, BrokerStatus, ClusterStatus, ClusterStatusReply, DataReply,
     DataRequest, DiskStatus, Encoder, ErrorReply, FailedPrecondition, Fetch, FetchPartition,
     FetchReply, FetchedPartition, GroupCommit, GroupHeartbeat, GroupReply, GroupRequest, Hello,
-    HelloReply, LaneLoad, LaneStatus, Message, Operate, OperateReply, Operation, QueueFetch,
-    QueueFetchReply, QueueReply, QueueRequest, Reauthenticate, ReplicaFiles, ReplicaStatus,
-    RequestFamily, Status, StatusReply, TopicCreate, TopicDelete, TopicDescribe, TopicList,
-    TopicSettings, TransactionInit, TransactionListReply, TransactionMessage, TransactionReply,
-    TransactionWrite,
+    HelloReply, LaneLoad, LaneStatus, Message, MoveReply, MoveRequest, Operate, OperateReply,
+    Operation, QueueFetch, QueueFetchReply, QueueReply, QueueRequest, Reauthenticate, ReplicaFiles,
+    ReplicaStatus, RequestFamily, Status, StatusReply, TopicCreate, TopicDelete, TopicDescribe,
+    TopicList, TopicSettings, TransactionInit, TransactionListReply, TransactionMessage,
+    TransactionReply, TransactionWrite,
 };
 use corelog_protocol::peer::{PeerHello, PeerHelloReply};
 use corelog_protocol::preamble::{PREAMBLE_BYTES, Preamble};
@@ -133,6 +133,7 @@ fn decode_request_or_reply(kind: FrameKind, control: &[u8]) {
         RequestFamily::Admin => decode!(AdminCall or AdminAnswer, kind, control),
         RequestFamily::Data => decode!(DataRequest or DataReply, kind, control),
         RequestFamily::Group => decode!(GroupRequest or GroupReply, kind, control),
+        RequestFamily::Move => decode!(MoveRequest or MoveReply, kind, control),
         RequestFamily::Queue => decode!(QueueRequest or QueueReply, kind, control),
         RequestFamily::Transaction => {
             decode!(TransactionMessage or TransactionReply, kind, control)

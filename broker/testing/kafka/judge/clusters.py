@@ -155,6 +155,17 @@ class Corelog(Cluster):
         for lane in json.loads(self.native("cluster", "status", "--all", "--json"))["lanes"]:
             self.native("cluster", "transfer", "--lane", lane["lane"], "--to", chance.choice(self.numbers))
 
+    def move_partition(self, topic, partition, chance):
+        """Moves a partition to a random lane, unless it has been in all of them."""
+        lanes = [lane["lane"] for lane in json.loads(self.native("cluster", "status", "--all", "--json"))["lanes"]]
+        for lane in chance.sample(lanes, len(lanes)):
+            try:
+                if json.loads(self.native("topic", "move", topic, "--partition", partition, "--to-lane", lane, "--json"))["moved"]:
+                    return
+            except Failure as failure:
+                if "cannot return" not in str(failure):
+                    raise
+
     def set_copies(self, count, _chance):
         self.native("cluster", "replicas", count, "--yes")
 

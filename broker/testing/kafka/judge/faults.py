@@ -29,16 +29,19 @@ def private_network():
 class Faults:
     """For cuts, the cluster must run in a private network, with `Layout.own_groups`. `await_progress` returns when all clients have gone on."""
 
-    def __init__(self, cluster, chance, renewed_topics, partitions, await_progress):
+    def __init__(self, cluster, chance, kept_topics, renewed_topics, partitions, await_progress):
         self._await_progress = await_progress
         self._cluster = cluster
         self._chance = chance
+        self._kept_topics = kept_topics
         self._renewed_topics = renewed_topics
         self._partitions = partitions
 
     def all(self):
         """The kinds of faults, each with its weight. A change of copies takes as long as ten others."""
         common = [self.kill, self.stop, self.kill_for_long, self.cut_from_brokers, self.renew_topics, self.pause_two, self.transfer, self.pause, self.cut_from_all, self.kill_two]
+        if hasattr(self._cluster, "move_partition"):
+            common.insert(3, self.move_partitions)
         return dict.fromkeys(common, 3) | {self.change_copies: 1}
 
     def _choose(self, count):
@@ -122,6 +125,13 @@ class Faults:
     def transfer(self):
         self._cluster.wait_until_complete()
         self._cluster.transfer_leaders(self._chance)
+
+    def move_partitions(self):
+        """Moves one partition of each topic to another lane."""
+        self._cluster.wait_until_complete()
+        partition = self._chance.randrange(self._partitions)
+        for topic in self._kept_topics:
+            self._cluster.move_partition(topic, partition, self._chance)
 
     def change_copies(self):
         self._cluster.wait_until_complete()

@@ -145,6 +145,10 @@ struct Options {
     /// Picks different pools of reserved cores at each broker startup. With --planted: plants the pool bug.
     #[arg(long)]
     pools: bool,
+    /// Operators move partitions between lanes, die, resume and cancel, with power cuts at each step. With --planted:
+    /// plants the bugs of moves.
+    #[arg(long, conflicts_with_all = ["month", "secure"])]
+    moves: bool,
     /// Prints the seed and hash of each run. The hash covers every event, effect and disk image, so two builds with
     /// identical output behave the same.
     #[arg(long)]
@@ -189,6 +193,7 @@ impl Options {
         let plan = if self.deadlines { plan.with_deadlines() } else { plan };
         let plan = if self.seeks { plan.with_seeks() } else { plan };
         let plan = if self.pools { plan.with_pools() } else { plan };
+        let plan = if self.moves { plan.with_moves() } else { plan };
         let plan = if self.wrong_clocks { plan.with_wrong_clocks() } else { plan };
         let plan = if self.slow_brokers { plan.with_slow_brokers() } else { plan };
         let plan = if self.secure { plan.with_security() } else { plan };
@@ -210,6 +215,7 @@ impl Options {
             || self.month
         {
             true => Vec::new(),
+            false if self.moves => coverage::MOVES.to_vec(),
             false if self.forger => coverage::FORGER.to_vec(),
             false if self.pools => coverage::POOLS.to_vec(),
             false if self.healing => coverage::HEALING.to_vec(),
@@ -479,6 +485,7 @@ fn report(options: &Options, totals: &Totals, seconds: f64) -> ExitCode {
             if options.deadlines { " --deadlines" } else { "" },
             if options.seeks { " --seeks" } else { "" },
             if options.pools { " --pools" } else { "" },
+            if options.moves { " --moves" } else { "" },
             if options.forger { " --forger" } else { "" },
         ]
         .concat();
@@ -518,6 +525,7 @@ fn planted(options: &Options) -> ExitCode {
     let bound = options.seeds.unwrap_or(500);
     std::panic::set_hook(Box::new(|_| {}));
     let bugs = match options.brokers {
+        _ if options.moves => Bug::MOVES,
         _ if options.transactions => TRANSACTION_BUGS,
         _ if options.growth => Bug::GROWTH,
         _ if options.healing => Bug::HEALING,

@@ -110,7 +110,7 @@ input! {
         /// write can cover both partitions. If the given topic has fewer partitions, its lanes are reused in order.
         #[arg(long, value_name = "TOPIC")]
         beside: Option<String>,
-        /// Serve the topic on the cores that the brokers reserve under this name. The pool cannot be changed later.
+        /// Serve the topic on the cores that the brokers reserve under this name. `corelog topic move` changes the pool later.
         #[arg(long, value_name = "NAME")]
         pool: Option<String>,
         /// Succeed if the topic already exists, regardless of its settings.

@@ -44,7 +44,9 @@ pub fn delete(
             _ => failure,
         })?;
     let mut lanes: Vec<LaneId> = match target {
-        DeletionTarget::Live(info) => info.places.iter().map(|place| place.lane).collect(),
+        DeletionTarget::Live(info) => {
+            info.places.iter().map(|place| place.lane).chain(admin.other_lanes(topic)?).collect()
+        }
         // A deleted topic cannot be described. Erasing a lane that never had the topic does no harm.
         DeletionTarget::Deleted(_) => admin.cluster()?.lanes.iter().map(|lane| lane.lane).collect(),
     };

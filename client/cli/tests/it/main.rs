@@ -13,4 +13,5 @@ mod slow_link;
 mod support;
 mod tokens;
 mod topic_copy;
+mod topic_move;
 mod transactions;

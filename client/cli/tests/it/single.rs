@@ -29,7 +29,7 @@ impl Single {
         Self::with(directory, &config)
     }
 
-    fn with(directory: TempDir, config: &Config) -> Self {
+    pub fn with(directory: TempDir, config: &Config) -> Self {
         let broker = Broker::start(config.clone()).expect("it starts");
         let address = broker.address().to_string();
         let client = Client::builder().address(&address).connect().expect("it connects");

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    AdminCall, DeleteRecords, OffsetSearch, Offsets, OffsetsQuery, TopicList, TopicSummary,
+    AdminCall, DeleteRecords, LaneAddress, OffsetSearch, Offsets, OffsetsQuery, TopicList,
+    TopicSummary,
 };
 
 use super::connections::ShardConnection;
@@ -35,6 +36,12 @@ pub(crate) struct PendingRequest {
     pub redirects: u32,
     /// Last retriable refusal, while the request waits for its retry.
     pub refusal: Option<Refusal>,
+}
+
+impl PendingRequest {
+    fn is_for_any_broker(&self) -> bool {
+        self.topic.is_none() && !matches!(self.request, AdminRequest::Move { .. })
+    }
 }
 
 /// All outstanding admin requests.
@@ -78,13 +85,13 @@ impl Requests {
 
     /// Whether any broker can process the request.
     pub(crate) fn is_for_any_broker(&self, id: RequestId) -> bool {
-        self.pending.get(&id).is_some_and(|request| request.topic.is_none())
+        self.pending.get(&id).is_some_and(PendingRequest::is_for_any_broker)
     }
 
     /// Whether the request may be sent to a second broker as well.
     pub(crate) fn may_ask_any_broker(&self, id: RequestId) -> bool {
         let request = self.pending.get(&id);
-        request.is_some_and(|it| it.topic.is_none() && it.request.is_read_only())
+        request.is_some_and(|it| it.is_for_any_broker() && it.request.is_read_only())
     }
 
     /// Whether the request must not be sent twice. Requests from group members are safe to retry.
@@ -165,6 +172,21 @@ impl Context {
         let Some(request) = self.requests.pending.get_mut(&id) else { return };
         if matches!(request.request, AdminRequest::Sleep) {
             return;
+        }
+        if let AdminRequest::Move { leader: LaneAddress { broker, shard, .. }, .. } =
+            request.request
+        {
+            if self.cluster.is_known() && self.cluster.get(broker).is_none() {
+                return self.answer(
+                    id,
+                    Err(Error::Refused(Refusal::new(ErrorCode::NotLeader))),
+                    effects,
+                );
+            }
+            let connection = self.connection_to(broker, shard);
+            return self.connections[connection]
+                .control_requests
+                .push_back(ControlRequest::Admin(id));
         }
         let Some(topic) = request.topic else {
             let connection = self.metadata_connection();
@@ -322,6 +344,7 @@ impl Context {
             AdminRequest::Transaction { request, .. } => {
                 self.encoder.append_any(request.as_any(), correlation, out)
             }
+            AdminRequest::Move { request, .. } => request.encode(correlation, out),
             AdminRequest::Layout { .. } | AdminRequest::Sleep => return false,
             AdminRequest::Session | AdminRequest::Prepare { .. } => {
                 out.extend(FrameHeader::new(FrameKind::Ping, correlation, &[], 0).encode());
@@ -371,15 +394,16 @@ impl Context {
                 self.answer(id, Ok(AdminReply::Done), effects);
                 continue;
             }
-            let is_of_member = pending.member.is_some();
+            let is_repeated =
+                pending.member.is_some() || matches!(pending.request, AdminRequest::Move { .. });
             let may_be_done = was_sent && !pending.request.is_read_only();
             let error = match pending.refusal.take() {
                 Some(refusal) => Error::Refused(refusal),
                 None if was_sent || is_connected => Error::DeadlineExceeded { sent: may_be_done },
                 None => self.unreachable(),
             };
-            if is_of_member {
-                // Remove the expired request from the send queues. Members retry forever, so their expired requests
+            if is_repeated {
+                // Remove the expired request from the send queues. Members and movers retry, so their expired requests
                 // would otherwise pile up there, and keep the client reconnecting to a dead broker.
                 for connection in self.connections.iter_mut() {
                     connection.control_requests.retain(|it| *it != ControlRequest::Admin(id));

@@ -131,7 +131,7 @@ impl Partition {
                 return PartitionUpdate::Unchanged;
             }
         }
-        let is_elected = is_clustered && place.epoch > self.epoch;
+        let is_elected = is_clustered && place.epoch > self.epoch || place.lane != self.lane;
         let is_moved = leader.is_some() && leader != self.leader();
         self.id = place.partition;
         self.lane = place.lane;

@@ -6,8 +6,9 @@ use std::time::Duration;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::message::{
-    AdminAnswer, AdminCall, DeleteRecordsReply, FailedPrecondition, GroupReply, QueueReply,
-    TopicAlterReply, TopicCreateReply, TopicInfo, TopicListReply, TopicSummary, TransactionReply,
+    AdminAnswer, AdminCall, DeleteRecordsReply, FailedPrecondition, GroupReply, MoveReply,
+    QueueReply, TopicAlterReply, TopicCreateReply, TopicInfo, TopicListReply, TopicSummary,
+    TransactionReply,
 };
 
 use crate::engine::cluster::admin::PendingRequest;
@@ -109,8 +110,8 @@ impl<T> Engine<T> {
         }
     }
 
-    /// Applies a topic description if the topic is in use and the description lists more partitions than the client
-    /// knows of.
+    /// Applies a topic description if the topic is in use, and the description lists more partitions than the client
+    /// knows of, or other lanes.
     fn on_topic_described(
         &mut self,
         connection: usize,
@@ -118,9 +119,15 @@ impl<T> Engine<T> {
         effects: &mut Effects<T>,
     ) {
         let topics = &self.context.topics;
-        let known = topics.find(&info.name).map(|topic| &topics[topic]);
-        let count = info.places.len() as u32;
-        if known.is_some_and(|known| known.is_known && known.partition_count < count) {
+        let known = topics.find(&info.name).filter(|topic| topics[*topic].is_known);
+        let is_new = |topic: usize| {
+            let mut lanes = (0..).zip(&info.places).map(|(number, place)| (number, place.lane));
+            topics[topic].partition_count < info.places.len() as u32
+                || lanes.any(|(number, lane)| {
+                    topics.partition(topic, number).is_some_and(|it| it.lane != lane)
+                })
+        };
+        if known.is_some_and(is_new) {
             self.on_topic_changed(connection, info, effects);
         } else {
             self.context.update_brokers(connection, info);
@@ -150,7 +157,8 @@ impl<T> Engine<T> {
         let is_for_another = topic.is_none() && cx.must_ask_another_broker(&refusal);
         let may_retry = refusal.code.may_retry() || is_stale || is_for_another;
         let Some(pending) = cx.requests.get_mut(id) else { return };
-        if !may_retry || cx.now.after(wait) >= deadline {
+        let has_fixed_broker = matches!(pending.request, AdminRequest::Move { .. });
+        if !may_retry || has_fixed_broker || cx.now.after(wait) >= deadline {
             let error = match topic {
                 Some(topic) => cx.refused_request(refusal, &cx.topics[topic].name),
                 None => pending.request.error(refusal),
@@ -216,6 +224,9 @@ fn read_answer(
         }
         (AdminRequest::Group(_), kind) => {
             AdminReply::Group(GroupReply::decode(kind, control).map_err(|_| MALFORMED)?)
+        }
+        (AdminRequest::Move { .. }, kind) => {
+            AdminReply::Move(MoveReply::decode(kind, control).map_err(|_| MALFORMED)?)
         }
         (AdminRequest::Queue { .. }, kind) => {
             AdminReply::Queue(QueueReply::decode(kind, control).map_err(|_| MALFORMED)?)

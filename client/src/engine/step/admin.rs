@@ -6,8 +6,9 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{LaneId, NameTag, Offset, PartitionId};
 use corelog_protocol::jumps::Jumps;
 use corelog_protocol::message::{
-    AdminAnswer, AdminCall, Call, GROUPS_TOPIC, GroupReply, GroupRequest, QueueReply, QueueRequest,
-    TopicAlter, TopicDelete, TopicDescribe, TopicSummary, TransactionMessage, TransactionReply,
+    AdminAnswer, AdminCall, Call, GROUPS_TOPIC, GroupReply, GroupRequest, LaneAddress, MoveReply,
+    MoveRequest, QueueReply, QueueRequest, TopicAlter, TopicDelete, TopicDescribe, TopicSummary,
+    TransactionMessage, TransactionReply,
 };
 
 use crate::engine::Position;
@@ -34,6 +35,8 @@ pub enum AdminRequest {
     /// `__transactions`, and a write names any partition in the target lane. The caller has already set the partition
     /// ids in the request.
     Transaction { topic: String, partition: u32, request: Box<TransactionMessage> },
+    /// A request that copies a moving partition. It goes to this leader, and a refusal is not retried.
+    Move { leader: LaneAddress, request: Box<MoveRequest> },
     /// The lanes of a topic's partitions, from the engine's metadata. Waits until the metadata includes this partition.
     Layout { topic: String, partition: u32 },
     /// Fetches a topic's metadata, and completes once the connections to all its leaders are open. The engine sets
@@ -64,6 +67,8 @@ pub enum AdminReply {
     Queue(QueueReply),
     /// The reply to a transaction request.
     Transaction(TransactionReply),
+    /// The reply to a request that copies a moving partition.
+    Move(MoveReply),
     /// Id and lane of each partition of a topic, indexed by partition number, and the topic's name tag.
     Layout(Vec<(PartitionId, LaneId)>, NameTag),
     /// A request without a result has completed, such as a group member's commit or a queue worker's ack.
@@ -159,6 +164,7 @@ impl AdminRequest {
             Self::Transaction { request, .. } => request.is_read_only(),
             Self::DeleteRecords { .. } => false,
             Self::Session
+            | Self::Move { .. }
             | Self::ListTopics
             | Self::Offsets { .. }
             | Self::Layout { .. }

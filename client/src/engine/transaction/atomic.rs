@@ -98,8 +98,13 @@ impl<D: Driver> AtomicWrite<D> {
         let Self { driver, mut parts, failure } = self;
         failure.map_or(Ok(()), Err)?;
 
-        let mut lanes =
-            parts.take_by_lane(&Requests::new(&driver), Keyless::SameLane).await?.into_parts();
+        let requests = Requests::new(&driver);
+        let mut lanes = parts.take_by_lane(&requests, Keyless::SameLane).await?.into_parts();
+        if lanes.len() > 1 {
+            // The topics may have moved together, while the client knows of only some of those moves.
+            parts.take_back(lanes, &requests).await;
+            lanes = parts.take_by_lane(&requests, Keyless::SameLane).await?.into_parts();
+        }
         let Some(lane) = lanes.pop() else { return Ok(None) };
         if !lanes.is_empty() {
             let message = NOT_ONE_LANE.into();
@@ -111,11 +116,12 @@ impl<D: Driver> AtomicWrite<D> {
         let mut id = idle.unwrap_or_else(|| AtomicId::draw(&driver));
         id.number += 1;
 
-        let route = lane.route.clone();
+        let routes = lane.routes.clone();
         let limits = driver.with_engine(|engine, _, _| Limits::of(engine));
         let writes = id.framer.cut(lane, limits.with_largest_batches())?;
         let [mut write] = <[_; 1]>::try_from(writes).or(Err(TOO_LARGE))?;
         write.atomic_number = id.number;
+        let route = routes.of(&write)?;
 
         Ok(Some(AtomicCommit {
             driver,

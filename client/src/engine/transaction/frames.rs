@@ -139,6 +139,23 @@ impl Framer {
     }
 }
 
+/// Splits a write into one write for each partition, and one for its offsets.
+pub(super) fn split_by_partition(write: &TransactionWrite) -> Vec<TransactionWrite> {
+    let empty =
+        || TransactionWrite { producer: write.producer, epoch: write.epoch, ..Default::default() };
+    let mut parts: BTreeMap<Option<PartitionId>, TransactionWrite> = BTreeMap::new();
+    for job in &write.acceptances {
+        parts.entry(Some(job.partition)).or_insert_with(empty).acceptances.push(job.clone());
+    }
+    for batch in &write.batches {
+        parts.entry(Some(batch.partition)).or_insert_with(empty).batches.push(batch.clone());
+    }
+    for offset in &write.offsets {
+        parts.entry(None).or_insert_with(empty).offsets.push(offset.clone());
+    }
+    parts.into_values().collect()
+}
+
 /// Returns a builder that contains this record. If the record exceeds `bytes_max`, the builder accepts no other
 /// records.
 fn begin_batch(record: &OwnedRecord, bytes_max: usize) -> Result<BatchBuilder, Error> {
@@ -174,7 +191,7 @@ mod tests {
         for partition in 0..partitions {
             let records = (0..records).map(|_| OwnedRecord::new(&Record::to("t").value(&value), 0));
             lanes
-                .parts_in(LaneId(1), "t", 0)
+                .parts_in((PartitionId(1), LaneId(1)), "t", 0)
                 .records
                 .insert(PartitionId(partition), records.collect());
         }

@@ -45,14 +45,14 @@ impl<D: Driver> GroupOffsets<D> {
     /// Adds the offsets to the lane of the group's coordinator partition.
     pub async fn add_to(&mut self, lanes: &mut Lanes, requests: &Requests<D>) -> Result<(), Error> {
         let home = group_home(self.claim.group());
-        let (_, lane) = requests.layout(GROUPS_TOPIC, home).await?.0[home as usize];
+        let place = requests.layout(GROUPS_TOPIC, home).await?.0[home as usize];
         let check = self.membership.act(|member| {
             member.prune_claim(&mut self.claim);
             member.check_claim(&self.claim)
         });
         check.ok_or(LEFT)??;
         for offset in self.claim.offsets() {
-            lanes.parts_in(lane, GROUPS_TOPIC, home).offsets.push(offset);
+            lanes.parts_in(place, GROUPS_TOPIC, home).offsets.push(offset);
         }
         Ok(())
     }

@@ -1,15 +1,16 @@
 //! One transaction of a transactional id, from its first part to its commit.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corelog_protocol::message::{TransactionMessage, TransactionWrite};
 
-use super::frames::{Framer, Limits};
+use super::frames::{Framer, Limits, split_by_partition};
 use super::offsets::{GroupOffsets, Membership};
 use super::outcome::Commit;
-use super::parts::{Keyless, Parts};
+use super::parts::{Keyless, Parts, Routes};
 use super::producer::{Decision, Verdict};
-use super::requests::{Requests, Route, run_all};
+use super::requests::{Requests, run_all};
 use super::{Driver, HeldJob, Identity, Outcome, TransactionalProducer};
 use crate::engine::{ClaimEnd, ConsumerId};
 use crate::{Error, ErrorCode, Record};
@@ -156,8 +157,8 @@ impl<'a, D: Driver> Transaction<'a, D> {
         let limits = requests.driver().with_engine(|engine, _, _| Limits::of(engine));
         let mut writers = Vec::new();
         for parts in lanes {
-            let (route, writes) = (parts.route.clone(), framer.cut(parts, limits)?);
-            writers.push(write_lane(&requests, route, writes, self.offsets.as_ref()));
+            let (routes, writes) = (parts.routes.clone(), framer.cut(parts, limits)?);
+            writers.push(write_lane(&requests, routes, writes, self.offsets.as_ref()));
         }
         run_all(writers).await
     }
@@ -166,18 +167,30 @@ impl<'a, D: Driver> Transaction<'a, D> {
 /// Sends one lane's writes, each after the reply to the previous one.
 async fn write_lane<D: Driver>(
     requests: &Requests<D>,
-    route: Route,
+    routes: Routes,
     writes: Vec<TransactionWrite>,
     offsets: Option<&GroupOffsets<D>>,
 ) -> Result<(), Error> {
-    for write in writes {
+    let mut writes: VecDeque<_> = writes.into_iter().map(|write| (write, false)).collect();
+    while let Some((write, mut sent_before)) = writes.pop_front() {
+        let route = routes.of(&write)?;
         let offsets = offsets.filter(|_| !write.offsets.is_empty());
-        let (mut message, mut sent_before) = (TransactionMessage::Write(write), false);
+        let mut message = TransactionMessage::Write(write);
         for attempts in 0.. {
             if let (TransactionMessage::Write(write), Some(offsets)) = (&mut message, offsets) {
                 offsets.sign(write)?;
             }
             let Err(failure) = requests.change(&route, &message, sent_before).await else { break };
+            // A partition has moved to another lane. An earlier attempt may have stored some parts before that.
+            if failure.error.code() == Some(ErrorCode::NotOneLane)
+                && let TransactionMessage::Write(write) = &message
+                && let parts @ [_, _, ..] = &split_by_partition(write)[..]
+            {
+                routes.refresh(requests).await;
+                parts.iter().rev().for_each(|part| writes.push_front((part.clone(), true)));
+                break;
+            }
+
             // A heartbeat has bumped the member's epoch in the meantime. That alone does not mean that the member has
             // lost a partition.
             let is_stale = failure.error.code() == Some(ErrorCode::StaleMemberEpoch);

@@ -1,14 +1,17 @@
 //! The parts of a transaction that are not sent yet, and their lanes.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use corelog_protocol::batch::{BatchBuilder, Delays, NewRecord, PushError, record_bytes_max};
 use corelog_protocol::ids::{LaneId, NameTag, PartitionId};
-use corelog_protocol::message::{TransactionAcceptance, TransactionOffset};
+use corelog_protocol::message::{
+    GROUPS_TOPIC, TopicDescribe, TransactionAcceptance, TransactionOffset, TransactionWrite,
+};
 
 use super::requests::{Requests, Route};
 use super::{Driver, HeldJob};
-use crate::engine::INVALID_DELAY;
+use crate::engine::{AdminRequest, INVALID_DELAY};
+use crate::error::WRONG_KIND;
 use crate::{Error, Header, Record, partition_of_key};
 
 /// The unsent records of a transaction, by topic, and the jobs that it accepts.
@@ -35,13 +38,18 @@ pub(super) struct OwnedRecord {
 /// The parts that belong to one lane.
 #[derive(Debug)]
 pub(super) struct LaneParts {
-    pub route: Route,
+    /// The route for each partition. They all lead to the same lane, unless a partition has just moved.
+    pub routes: Routes,
     pub records: BTreeMap<PartitionId, VecDeque<OwnedRecord>>,
     /// The name tag for each partition in `records`.
     pub name_tags: BTreeMap<PartitionId, NameTag>,
     pub acceptances: Vec<TransactionAcceptance>,
     pub offsets: Vec<TransactionOffset>,
 }
+
+/// The topics and numbers of some partitions.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Routes(BTreeMap<PartitionId, Route>);
 
 /// Parts, keyed by lane.
 #[derive(Debug, Default)]
@@ -104,6 +112,18 @@ impl<D: Driver> Parts<D> {
         std::mem::take(&mut self.jobs)
     }
 
+    /// Undoes a [`Self::take_by_lane`] that has taken all parts, and refreshes their layouts.
+    pub async fn take_back(&mut self, lanes: Vec<LaneParts>, requests: &Requests<D>) {
+        self.jobs_taken = 0;
+        for LaneParts { routes, records, .. } in lanes {
+            routes.refresh(requests).await;
+            for (partition, records) in records {
+                let Some(Route { topic, .. }) = routes.0.get(&partition) else { continue };
+                self.records.entry(topic.clone()).or_default().extend(records);
+            }
+        }
+    }
+
     /// Takes the unsent parts, and finds their partitions and lanes.
     pub async fn take_by_lane(
         &mut self,
@@ -117,7 +137,10 @@ impl<D: Driver> Parts<D> {
             let (partition, lane) = layout[receipt.partition as usize];
             let (queue, lease, offset) = (queue.to_owned(), receipt.lease, receipt.offset);
             let acceptance = TransactionAcceptance { partition, queue, lease, offset };
-            lanes.parts_in(lane, topic, receipt.partition).acceptances.push(acceptance);
+            lanes
+                .parts_in((partition, lane), topic, receipt.partition)
+                .acceptances
+                .push(acceptance);
         }
         (self.jobs_taken, self.bytes) = (self.jobs.len(), 0);
         let mut topics = Vec::new();
@@ -138,8 +161,7 @@ impl<D: Driver> Parts<D> {
             // Handle the records with a fixed partition first, because they determine the lanes. Keyless records are
             // handled below.
             for number in records.iter().filter_map(|record| record.fixed_partition(layout.len())) {
-                let (_, lane) = layout[number as usize];
-                lanes.parts_in(lane, &topic, number);
+                lanes.parts_in(layout[number as usize], &topic, number);
             }
             topics.push((topic, layout, name_tag, records));
         }
@@ -148,7 +170,7 @@ impl<D: Driver> Parts<D> {
             for record in records {
                 let number = record.fixed_partition(layout.len()).unwrap_or(free_choice);
                 let (partition, lane) = layout[number as usize];
-                let parts = lanes.parts_in(lane, &topic, number);
+                let parts = lanes.parts_in((partition, lane), &topic, number);
                 parts.records.entry(partition).or_default().push_back(record);
                 parts.name_tags.insert(partition, name_tag);
             }
@@ -192,15 +214,22 @@ impl OwnedRecord {
 }
 
 impl Lanes {
-    /// Returns a lane's parts. For a new lane, requests are routed through this partition.
-    pub fn parts_in(&mut self, lane: LaneId, topic: &str, partition: u32) -> &mut LaneParts {
-        self.0.entry(lane).or_insert_with(|| LaneParts {
-            route: Route { topic: topic.into(), partition },
+    /// Returns the parts in a partition's lane, and remembers the route to that partition.
+    pub fn parts_in(
+        &mut self,
+        (id, lane): (PartitionId, LaneId),
+        topic: &str,
+        partition: u32,
+    ) -> &mut LaneParts {
+        let parts = self.0.entry(lane).or_insert_with(|| LaneParts {
+            routes: Routes::default(),
             records: BTreeMap::new(),
             name_tags: BTreeMap::new(),
             acceptances: Vec::new(),
             offsets: Vec::new(),
-        })
+        });
+        parts.routes.0.entry(id).or_insert_with(|| Route { topic: topic.into(), partition });
+        parts
     }
 
     /// Chooses a partition at random. The layout must not be empty.
@@ -220,6 +249,25 @@ impl Lanes {
 
     pub fn into_parts(self) -> Vec<LaneParts> {
         self.0.into_values().collect()
+    }
+}
+
+impl Routes {
+    /// The route to one of a write's own partitions, or else to the partition that stores its offsets.
+    pub fn of(&self, write: &TransactionWrite) -> Result<Route, Error> {
+        let batches = write.batches.iter().map(|batch| batch.partition);
+        let route = match batches.chain(write.acceptances.iter().map(|job| job.partition)).next() {
+            Some(partition) => self.0.get(&partition),
+            None => self.0.values().find(|route| route.topic == GROUPS_TOPIC),
+        };
+        route.cloned().ok_or(WRONG_KIND)
+    }
+
+    /// Fetches the topics' current layouts. A failure is ignored, because it only leaves the old layout in use.
+    pub async fn refresh<D: Driver>(&self, requests: &Requests<D>) {
+        for name in BTreeSet::from_iter(self.0.values().map(|route| route.topic.clone())) {
+            _ = requests.attempt(AdminRequest::call(TopicDescribe { name })).await;
+        }
     }
 }
 

@@ -70,6 +70,7 @@ macro_rules! declare {
 mod bucket;
 mod cluster;
 mod groups;
+mod moves;
 mod queues;
 mod records;
 mod reports;
@@ -80,7 +81,7 @@ mod transactions;
 
 use corelog_controller::View;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{GroupRequest, QueueRequest};
+use corelog_protocol::message::{GroupRequest, MoveRequest, QueueRequest};
 use corelog_protocol::{MalformedError, match_admin_call};
 pub use topics::{config_edits, invalid_config, new_topic_configs};
 
@@ -219,6 +220,10 @@ impl Request {
             Self::Watch(watch) => watch,
             Self::Offsets(queries) => queries,
             Self::DeleteRecords(deletion) => deletion,
+            Self::Move(request) => match &**request {
+                MoveRequest::Export(request) => request,
+                MoveRequest::Import(request) => request,
+            },
             Self::Group(request) => match &**request {
                 GroupRequest::Heartbeat(request) => request,
                 GroupRequest::Commit(request) => request,

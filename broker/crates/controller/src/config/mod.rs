@@ -142,8 +142,11 @@ impl TopicConfigs {
         self.set(ConfigKey::DEAD_LETTER_GROUP_ENABLE, "true".into());
     }
 
-    pub fn set_pool(&mut self, pool: PoolName) {
-        self.set(ConfigKey::POOL, pool.as_str().into());
+    pub fn set_pool(&mut self, pool: Option<PoolName>) {
+        match pool {
+            Some(pool) => self.set(ConfigKey::POOL, pool.as_str().into()),
+            None => self.entries.retain(|(key, _)| *key != ConfigKey::POOL),
+        }
     }
 
     /// The configs that are set, by key.

@@ -150,6 +150,7 @@ impl State {
 
     fn hide(&mut self, topic: &Topic) {
         let id = topic.id;
+        self.cancel_moves_of(topic);
         self.topic_by_name.remove_mut(&topic.name);
         self.topics.remove_mut(&id);
         self.access.forget_topic(id);

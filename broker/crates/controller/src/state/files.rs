@@ -118,6 +118,8 @@ impl State {
         state.brokers = Arc::new(brokers);
         (state.removed_brokers, state.draining) = Default::default();
         state.admissions.clear();
+        // The lanes' files may have been cut at different times, so a partial copy cannot be continued.
+        state.moves = Default::default();
         state.first_lanes = 0;
 
         // Give up the bucket. The old cluster may still be running, and the two clusters would delete each other's

@@ -16,12 +16,14 @@
 //! count u32, count x (account, count u32, count x item)          only with holders. item: topic u32, or 0 u32 and a group
 //! the record of `bucket.rs`                                      only with a bucket
 //! users, roles and rules, see `access/image.rs`                  only with access
+//! count u32, count x (id u64, route, phase, attempt u32)         only with unfinished moves. The tag has no bit for them
 //! lane:  epoch u64 | leader u32 (0: none) | its position | replica set | previous set (empty: none)
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
 //!        | 0 u8, or 1 u8 and the move to a disk: broker u32, directory u16, number u64 | 0 u8, or 1 u8 and the erasure u64
 //! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
-//!        | count u32, count x (lane u32, 0 u64) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows,
-//!          4 their marks follow: count u32, count x u64, 8 generation u32 and renames u8 follow
+//!        | count u32, count x (lane u32, epoch base u32, 0 u32) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows,
+//!          4 their marks follow: count u32, count x u64, 8 generation u32 and renames u8 follow,
+//!          16 other lanes follow: count u32, count x (partition u32, lane u32)
 //! deleted topic: topic | version u64 | deleted_at i64 | expires_at i64 | account | 0 u8, or 1 u8 and the creator
 //! ```
 //! Brokers, configs, replica sets and positions are encoded as in commands, see `command.rs`.
@@ -126,6 +128,9 @@ impl State {
         if has_access {
             writer.put(&self.access);
         }
+        if !self.moves.is_empty() {
+            writer.put(&Vec::from_iter(self.moves.iter().cloned()));
+        }
         writer.finish()
     }
 
@@ -211,6 +216,9 @@ impl State {
         if parts & WITH_ACCESS != 0 {
             state.access = reader.get()?;
         }
+        if !reader.is_at_end() {
+            state.read_moves(&mut reader)?;
+        }
         reader.finish()?;
         Ok(state)
     }
@@ -223,7 +231,12 @@ impl State {
     /// the topic before it in the same list.
     fn index_partitions(&mut self, topic: &Topic, previous: TopicId) -> Result<(), DecodeError> {
         let is_id_valid = previous < topic.id && topic.generation < self.next_topic;
-        let are_lanes_known = topic.assignments.iter().all(|link| self.lane(link.lane).is_some());
+        let is_other_lane = |&(partition, lane): &(_, LaneId)| {
+            let assignment = topic.assignment(partition);
+            self.lane(lane).is_some() && assignment.is_some_and(|assigned| assigned.lane != lane)
+        };
+        let are_lanes_known = topic.assignments.iter().all(|link| self.lane(link.lane).is_some())
+            && topic.other_lanes.iter().all(is_other_lane);
         if !is_id_valid || !are_lanes_known || self.stored_topic(topic.id).is_some() {
             return Err(DecodeError);
         }
@@ -288,16 +301,15 @@ impl State {
 
 fields!(PartitionRange { first, count });
 
-/// Encoded as the lane, followed by a u64 that is always 0. That field was reserved for partitions that move between
-/// lanes, and stays because every release has written it.
+/// Ends with four zero bytes, which every release has written.
 impl Field for LaneAssignment {
     fn write(&self, writer: &mut Writer) {
-        writer.put(&(self.lane, 0u64));
+        writer.put(&(self.lane, (self.epoch_base, 0u32)));
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         match reader.get()? {
-            (lane, 0u64) => Ok(Self { lane }),
+            (lane, (epoch_base, 0u32)) => Ok(Self { lane, epoch_base }),
             _ => Err(DecodeError),
         }
     }
@@ -313,10 +325,12 @@ fn write_topic(writer: &mut Writer, topic: &Topic) {
     let has_digest = topic.queues_digest != 0;
     let has_marks = !topic.queue_marks.is_empty();
     let was_undeleted = topic.generation != topic.id.0;
+    let has_moved = !topic.other_lanes.is_empty();
     writer.u8(u8::from(topic.has_ordered_queue)
         | u8::from(has_digest) << 1
         | u8::from(has_marks) << 2
-        | u8::from(was_undeleted) << 3);
+        | u8::from(was_undeleted) << 3
+        | u8::from(has_moved) << 4);
     if has_digest {
         writer.u32(topic.queues_digest);
     }
@@ -325,6 +339,9 @@ fn write_topic(writer: &mut Writer, topic: &Topic) {
     }
     if was_undeleted {
         writer.put(&(topic.generation, topic.renames));
+    }
+    if has_moved {
+        writer.put(&topic.other_lanes);
     }
 }
 
@@ -340,12 +357,18 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
     if !settings.is_valid() || !is_valid_name(&name) || count != u64::from(partitions) {
         return Err(DecodeError);
     }
-    let flags: u8 = reader.get_if(|flags| *flags < 16)?;
+    let flags: u8 = reader.get_if(|flags| *flags < 32)?;
     let queues_digest = if flags & 2 == 0 { 0 } else { reader.get_if(|digest| *digest != 0)? };
     let queue_marks = if flags & 4 == 0 { Vec::new() } else { read_marks(reader)? };
     let (generation, renames) = match flags & 8 {
         0 => (id.0, 0),
         _ => reader.get_if(|(generation, _): &(u32, u8)| *generation > id.0)?,
+    };
+    let other_lanes = match flags & 16 {
+        0 => Vec::new(),
+        _ => reader.get_if(|lanes: &Vec<(_, LaneId)>| {
+            !lanes.is_empty() && lanes.is_sorted_by(|one, next| one < next)
+        })?,
     };
     Ok(Topic {
         id,
@@ -354,6 +377,7 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
         configs,
         ranges,
         assignments: links,
+        other_lanes,
         has_ordered_queue: flags & 1 != 0,
         queues_digest,
         queue_marks,

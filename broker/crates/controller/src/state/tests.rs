@@ -307,8 +307,10 @@ fn image_with_invalid_deleted_ranges_is_refused() {
 /// Every partition was added separately, with a deleted partition between each pair.
 #[test]
 fn image_of_the_largest_state_fits_into_one_entry() {
+    use corelog_protocol::message::{MOVES_MAX, MOVING_PARTITIONS_MAX};
+
     let mut state = booted(LANES_MAX as u32);
-    let link = LaneAssignment { lane: LaneId(1) };
+    let link = LaneAssignment { lane: LaneId(1), epoch_base: 0 };
     let range = |number: u32| PartitionRange { first: PartitionId(number), count: 1 };
     let each = PARTITIONS_MAX / TOPICS_MAX as u32;
     let replicas: Vec<String> = (100..125).map(|partition| format!("{partition}:1")).collect();
@@ -325,6 +327,7 @@ fn image_of_the_largest_state_fits_into_one_entry() {
             configs: configs.clone(),
             ranges: numbers.map(range).collect(),
             assignments: vec![link; each as usize],
+            other_lanes: Vec::new(),
             has_ordered_queue: false,
             queues_digest: u32::MAX,
             queue_marks: Vec::new(),
@@ -337,6 +340,8 @@ fn image_of_the_largest_state_fits_into_one_entry() {
     assert!(State::from_image(&image).is_ok(), "it could be");
     let bytes = image.len() + ACCESS_BYTES_MAX;
     assert!(bytes < METADATA_BODY_BYTES_MAX * 49 / 50, "{bytes} bytes");
+    let move_bytes = 32 * MOVES_MAX + 4 * MOVING_PARTITIONS_MAX;
+    assert!(move_bytes < METADATA_BODY_BYTES_MAX / 100);
 }
 
 #[test]

@@ -312,6 +312,10 @@ impl Coordinator {
             return Err(TRANSACTIONAL_ID_DENIED);
         }
 
+        // In version 1 of Kafka's protocol, the client has added the partition earlier, perhaps before it moved.
+        let topic = cx.metadata.topic_of(partition);
+        let lanes = Vec::from_iter(topic.into_iter().flat_map(|topic| topic.lanes_of(partition)));
+
         let result = self.change(cx, &name, |handler| {
             handler.check_producer(producer)?;
             if is_foreign(&handler.id.state.owner, &subject.account()) {
@@ -320,6 +324,11 @@ impl Coordinator {
             match &handler.id.state.open {
                 _ if may_open => handler.add_lanes([(lane, partition)].into_iter()),
                 Some(open) if open.has_lane(lane) => Ok(()),
+                Some(open)
+                    if lanes.contains(&lane) && lanes.iter().any(|it| open.has_lane(*it)) =>
+                {
+                    handler.add_lanes([(lane, partition)].into_iter())
+                }
                 _ => Err(NOT_ADDED),
             }
         });

@@ -171,6 +171,7 @@ fn hot_partitions_that_share_a_lane_are_named_and_are_no_finding() {
     };
     let shared = remark(&[("t0", 100), ("t3", 200)]);
     assert!(shared.contains("t3/0 and t0/0 share lane 1, so one of 3 cores has 100 %"), "{shared}");
+    assert!(shared.contains("`corelog topic move t0 --partition 0 --to-lane "), "{shared}");
     assert_eq!(remark(&[("t0", 100), ("t1", 200)]), "");
     assert_eq!(remark(&[("t0", 1_000), ("t3", 50)]), "", "one partition has the load");
     assert_eq!(remark(&[("t0", 100), ("t3", 100), ("t1", 200), ("t2", 200)]), "", "it is level");

@@ -37,6 +37,11 @@ pub enum Records {
     Bytes(Vec<u8>),
     /// Batches in the shard's buffer pool, one piece per batch. The pieces do not own references.
     Stored(Vec<Piece>),
+    /// Like `Stored`, but each batch is sent with this leader epoch instead of its own. Never empty.
+    StoredWithEpoch {
+        batches: Vec<Piece>,
+        leader_epoch: i32,
+    },
 }
 
 impl Records {
@@ -44,7 +49,7 @@ impl Records {
     pub fn bytes(&self) -> &[u8] {
         match self {
             Self::Bytes(bytes) => bytes,
-            Self::Stored(_) => &[],
+            Self::Stored(_) | Self::StoredWithEpoch { .. } => &[],
         }
     }
 }
@@ -69,6 +74,20 @@ impl Field for Records {
             Self::Stored(batches) => {
                 writer.length(Some(batches.iter().map(|batch| batch.len as usize).sum()));
                 batches.iter().for_each(|batch| writer.put_batch(*batch));
+            }
+            Self::StoredWithEpoch { batches, leader_epoch } => {
+                writer.length(Some(batches.iter().map(|batch| batch.len as usize).sum()));
+                // The epoch is in bytes 12 to 16, which the batch's checksum does not cover.
+                for batch in batches {
+                    writer.put_batch(Piece { len: 12, ..*batch });
+                    writer.write(leader_epoch);
+                    writer.count_records(size_of::<i32>());
+                    writer.put_batch(Piece {
+                        start: batch.start + 16,
+                        len: batch.len - 16,
+                        ..*batch
+                    });
+                }
             }
         }
     }

@@ -203,12 +203,12 @@ impl OpenProduce {
 
     /// Tells a client that contacted the wrong node where the leader is, which saves it a Metadata request (KIP-951).
     fn name_leader(&mut self, part: &Part, announced: Option<(BrokerId, Epoch)>, view: &View) {
-        let lane = part.partition.lane;
+        let lane = part.partition.assignment.lane;
         let in_view = view.lane(lane).and_then(|lane| Some((lane.leader_id()?, lane.epoch)));
         let latest = in_view.into_iter().chain(announced).max_by_key(|(_, epoch)| *epoch);
         let Some((broker, epoch)) = latest else { return };
         let Some(leader) = view.replica_node(lane, broker) else { return };
-        let Ok(leader_epoch) = i32::try_from(epoch.0) else { return };
+        let Some(leader_epoch) = part.partition.assignment.kafka_epoch(epoch) else { return };
 
         let (topic, partition) = part.position;
         self.response.responses[topic].partition_responses[partition].current_leader =

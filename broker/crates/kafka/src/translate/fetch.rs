@@ -9,10 +9,10 @@ use corelog_api::{FetchDialect, Refusal, Reply, Request, SubFetchKind};
 use corelog_base::io::memory::Piece;
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{KAFKA_FETCH_PARTITIONS_MAX, RETRY_AFTER_MS};
-use corelog_controller::{Topic, View};
+use corelog_controller::{LaneAssignment, Topic, View};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
-use corelog_protocol::ids::{LaneId, Offset, PartitionId};
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
 use super::fetch_answer::{FetchAnswer, WrittenTopics};
@@ -300,14 +300,22 @@ impl<'a> ResponseBuilder<'a> {
             }
 
             let bytes_max = not_negative(wanted.position.bytes_max);
-            answer.records = Records::Stored(room.admit(found.batches, bytes_max));
+            let batches = room.admit(found.batches, bytes_max);
+            // A moved partition's batches have the epochs of its new lane, which may be lower than those of its old one.
+            // librdkafka would then stop committing offsets, because it compares their epochs first.
+            answer.records = match i32::try_from(partition.assignment.epoch_base) {
+                Ok(leader_epoch @ 1..) if !batches.is_empty() => {
+                    Records::StoredWithEpoch { batches, leader_epoch }
+                }
+                _ => Records::Stored(batches),
+            };
             if found.result.error == Some(ErrorCode::Moved) {
                 let follower = view.follower_node_in_rack(partition.id, &request.rack_id);
                 answer.preferred_read_replica = follower.map_or(NO_NODE, |node| node.id);
             }
         }
         answer.current_leader =
-            name_leader(broker, view, partition.lane, answer.error_code, node_endpoints);
+            name_leader(broker, view, partition.assignment, answer.error_code, node_endpoints);
         answer
     }
 
@@ -590,12 +598,12 @@ fn fill(
 pub(super) fn name_leader(
     broker: &Broker,
     view: &View,
-    lane: LaneId,
+    assignment: LaneAssignment,
     error: KafkaError,
     endpoints: &mut Vec<FetchResponseNodeEndpoint>,
 ) -> FetchResponseLeaderIdAndEpoch {
     let is_misdirected = error == KafkaError::NOT_LEADER_OR_FOLLOWER;
-    let Some(leader) = is_misdirected.then(|| view.leader_node(lane)).flatten() else {
+    let Some(leader) = is_misdirected.then(|| view.leader_node(assignment.lane)).flatten() else {
         return FetchResponseLeaderIdAndEpoch::default();
     };
     if endpoints.iter().all(|known| known.node_id != leader.id) {
@@ -609,7 +617,7 @@ pub(super) fn name_leader(
     }
     FetchResponseLeaderIdAndEpoch {
         leader_id: leader.id,
-        leader_epoch: view.kafka_leader_epoch(lane),
+        leader_epoch: view.kafka_leader_epoch(assignment),
     }
 }
 

@@ -437,8 +437,8 @@ impl<'a> OffsetReader<'a> {
         let epoch = i32::try_from(committed.leader_epoch.0).ok().filter(|epoch| *epoch > 0)?;
 
         let topic = view.state().topic_of(committed.partition)?;
-        let lane = topic.assignment(committed.partition)?.lane;
-        let reported = self.broker.client_family().leader_epoch(view, lane);
+        let assignment = topic.assignment(committed.partition)?;
+        let reported = self.broker.client_family().leader_epoch(view, assignment);
         let is_ahead = reported != NO_LEADER_EPOCH && epoch > reported;
         (!is_ahead).then_some(epoch)
     }

@@ -91,7 +91,7 @@ pub(super) async fn list_offsets(
         for named in &topic.partitions {
             let planned = plan(&topic.name, named);
             if let Ok((wanted, partition)) = planned {
-                let leader_epoch = resolver.view().kafka_leader_epoch(partition.lane);
+                let leader_epoch = resolver.view().kafka_leader_epoch(partition.assignment);
                 queries.push(OffsetsQuery {
                     search: wanted.search(),
                     ..OffsetsQuery::bounds(partition.id)

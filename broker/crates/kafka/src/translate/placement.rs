@@ -11,9 +11,9 @@ use corelog_api::{AdminRequest, LiveView, Refusal, Reply};
 use corelog_base::io::time::Nanos;
 use corelog_controller::nodes::Node;
 use corelog_controller::topic::{is_internal_name, is_valid_name};
-use corelog_controller::{LaneRecord, Topic};
+use corelog_controller::{LaneAssignment, LaneRecord, Topic};
 use corelog_protocol::access::Operation;
-use corelog_protocol::ids::ShardId;
+use corelog_protocol::ids::{Epoch, ShardId};
 
 use crate::codec::Uuid;
 use crate::{Broker, ClientFamily, KafkaError, ids};
@@ -39,6 +39,16 @@ pub(super) struct Placement {
 }
 
 impl Placement {
+    /// The lane's placement as listed for one of its partitions.
+    fn of_partition(&self, assignment: LaneAssignment, factor: usize) -> Cow<'_, Self> {
+        let mut placement = self.limited_to(factor);
+        if let (1.., Ok(epoch)) = (assignment.epoch_base, u64::try_from(self.leader_epoch)) {
+            placement.to_mut().leader_epoch =
+                assignment.kafka_epoch(Epoch(epoch)).unwrap_or(i32::MAX);
+        }
+        placement
+    }
+
     /// The placement as listed for a topic with this replication factor.
     ///
     /// The leader is always listed. In-sync replicas have the next priority, so that a fully replicated topic does not
@@ -151,10 +161,10 @@ impl Cluster {
         topic: &Topic,
         index: i32,
     ) -> Option<(&LaneRecord, Cow<'_, Placement>)> {
-        let lane =
-            self.live.view.lane(topic.assignments.get(usize::try_from(index).ok()?)?.lane)?;
+        let assignment = *topic.assignments.get(usize::try_from(index).ok()?)?;
+        let lane = self.live.view.lane(assignment.lane)?;
         let placement = self.placements.get((lane.id.0 as usize).checked_sub(1)?)?;
-        Some((lane, placement.limited_to(topic.configs.listed_replicas_max())))
+        Some((lane, placement.of_partition(assignment, topic.configs.listed_replicas_max())))
     }
 
     /// Index and placement of each partition of a topic.
@@ -165,7 +175,7 @@ impl Cluster {
         let factor = topic.configs.listed_replicas_max();
         (0..).zip(&topic.assignments).filter_map(move |(index, assignment)| {
             let lane = (assignment.lane.0 as usize).checked_sub(1)?;
-            Some((index, self.placements.get(lane)?.limited_to(factor)))
+            Some((index, self.placements.get(lane)?.of_partition(*assignment, factor)))
         })
     }
 }
@@ -201,12 +211,13 @@ pub(super) async fn live_view(broker: &Broker) -> Result<LiveView, Refusal> {
 fn place(live: &LiveView, lane: &LaneRecord, client: ClientFamily) -> Placement {
     let view = &live.view;
     let leader = live.live_leader_node(lane.id);
-    let leader_epoch = match client.leader_epoch(view, lane.id) {
-        // A lane's epoch increases before its new leader is chosen, but librdkafka 2.4 to 2.6 accepts a new leader only
-        // together with a higher epoch. So report the previous epoch until there is a leader.
-        epoch if leader.is_none() && epoch > 0 => epoch - 1,
-        epoch => epoch,
-    };
+    let leader_epoch =
+        match client.leader_epoch(view, LaneAssignment { lane: lane.id, epoch_base: 0 }) {
+            // A lane's epoch increases before its new leader is chosen, but librdkafka 2.4 to 2.6 accepts a new leader only
+            // together with a higher epoch. So report the previous epoch until there is a leader.
+            epoch if leader.is_none() && epoch > 0 => epoch - 1,
+            epoch => epoch,
+        };
 
     let mut placement = Placement {
         leader: leader.map_or(NO_NODE, |node| node.id),

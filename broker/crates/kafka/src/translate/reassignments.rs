@@ -1,6 +1,6 @@
 //! AlterPartitionReassignments and ListPartitionReassignments.
 //!
-//! A partition never leaves its lane, so no reassignment copies records. It can do two things:
+//! A reassignment never changes a partition's lane, so it copies no records. It can do two things:
 //!
 //! | the new assignment has | effect |
 //! | --- | --- |

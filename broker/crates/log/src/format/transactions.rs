@@ -14,6 +14,7 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
 use corelog_base::account::Account;
 use corelog_base::codec::{
     self, DecodeError, Field, Reader, Writer, fields, read_offset, read_optional, variants,
@@ -25,6 +26,7 @@ use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::AbortedRange;
 
+use super::checkpoint::{self, CheckpointImage};
 use super::owners::{OwnerList, PairOwner};
 
 const FORMAT: u8 = 1;
@@ -68,6 +70,23 @@ pub enum TransactionEntry {
     /// Ends an epoch of an idempotent producer in a partition, so that its batches that are still in transit are
     /// refused. Like `Owner`, this only reuses the entry kind. Written from cluster version 5 on.
     Fence { partition: PartitionId, producer: ProducerEpoch },
+    /// Completes the import of partitions from another lane. Written from cluster version 5 on.
+    Handover(Handover),
+}
+
+/// The state that recognizes retries, for partitions that move to another lane.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Handover {
+    /// The partitions whose producer entries are replaced.
+    pub partitions: Vec<PartitionId>,
+    /// A checkpoint that contains only producers and the outcomes of atomic writes.
+    pub(crate) image: Bytes,
+}
+
+impl Handover {
+    pub(crate) fn decode_image(&self) -> Option<CheckpointImage> {
+        checkpoint::decode(&self.image)
+    }
 }
 
 /// A transaction between its `Join` and its `Done`.
@@ -191,7 +210,9 @@ variants!(TransactionEntry {
     4 => Done { producer },
     5 => Owner(pair),
     6 => Fence { partition, producer },
+    7 => Handover(handover),
 });
+fields!(Handover { partitions, image });
 fields!(LaneTransaction {
     producer, number, deadline, outcome(read_optional, write_optional), spans, states, owner(unknown, skip)
 } if |transaction| transaction.spans.is_sorted_by(|one, next| one.0 < next.0));

@@ -135,6 +135,7 @@ impl CheckpointHandler<'_> {
         let entry = EntrySpec::own(EntryKind::LaneCheckpoint, NO_PARTITION, &body);
         let appended = self.appender.append_entry(io, entry).expect("room was made for the entry");
         self.apply_decisions(appended.lsn, image);
+        self.schedule.has_unlisted_deletion = false;
         self.schedule.pause(&self.appender.common.config, io.now.monotonic, bytes);
         Some(appended.lsn)
     }
@@ -150,7 +151,9 @@ impl CheckpointHandler<'_> {
         // by gaps.
         let mut log_starts = Vec::new();
         let mut deleted = Vec::new();
-        for state in image.partitions.iter().filter(|state| state.next_offset > 0) {
+        for state in
+            image.partitions.iter().filter(|state| state.next_offset > 0 || state.deleted == 1)
+        {
             let id = PartitionId(state.partition);
             if state.deleted == 1 {
                 deleted.push(id);

@@ -35,6 +35,8 @@ pub struct CheckpointSchedule {
     /// LSN of a lane checkpoint that was appended while the disk was full. The cleaner starts as soon as that entry is
     /// committed.
     awaited: Option<Lsn>,
+    /// Set when a partition has moved away, until this log appends a lane checkpoint as the leader.
+    pub has_unlisted_deletion: bool,
 }
 
 impl CheckpointSchedule {

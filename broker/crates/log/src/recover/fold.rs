@@ -323,7 +323,7 @@ impl LogReplay {
             self.epochs.note(header.epoch, header.lsn);
         }
         if header.kind != EntryKind::Gap {
-            self.time_last = header.append_time;
+            self.time_last = header.lane_time_after(self.time_last);
         }
         if let Some(segment) = &mut self.segment.index {
             segment.note(header);

@@ -82,6 +82,8 @@ pub struct Partition {
     /// is `None`.
     pub retention: Option<Retention>,
     pub deleted: bool,
+    /// Whether the partition was deleted because it lives on in another lane.
+    has_moved_away: bool,
     /// Whether the batches hold the state of groups or queues, and may therefore use the disk reserve.
     pub holds_state: bool,
     pub log_start: Offset,
@@ -114,6 +116,7 @@ impl Partition {
             id,
             retention: None,
             deleted: false,
+            has_moved_away: false,
             holds_state: id == id.queue_state(),
             log_start: Offset(0),
             log_start_announced: Offset(0),
@@ -132,9 +135,9 @@ impl Partition {
         }
     }
 
-    /// Whether the partition is deleted and none of its data remains on disk.
+    /// Whether the partition is deleted, none of its data remains on disk, and no follower needs to learn of it.
     pub fn is_gone(&self) -> bool {
-        self.deleted && self.bytes == 0
+        self.deleted && self.bytes == 0 && !self.has_moved_away
     }
 
     pub fn add_corrupt(&mut self, offsets: Range<Offset>) {
@@ -279,6 +282,14 @@ impl Partitions {
         if let Some(at) = self.find(id) {
             self.change(at, |partition| partition.deleted = true);
         }
+    }
+
+    /// Deletes a partition, and keeps it in [`Self::states`]. Returns false if that had already been done.
+    pub fn retire(&mut self, id: PartitionId) -> bool {
+        let at = self.ensure_at(id);
+        let is_new = !self.list[at as usize].has_moved_away;
+        self.change(at, |partition| (partition.deleted, partition.has_moved_away) = (true, true));
+        is_new
     }
 
     /// Subtracts the partition's bytes in a segment that was dropped.

@@ -23,7 +23,7 @@ pub struct Tail {
     pub epoch: Epoch,
     /// The epochs of all entries.
     pub epochs: Epochs,
-    /// Append time of the last entry, in ms since the Unix epoch. Decreases only at a recorded clock jump.
+    /// The lane's time at the last entry, in ms since the Unix epoch. Decreases only at a recorded clock jump.
     pub append_time: i64,
     /// The `append_time` that recovery found, before this process had appended anything.
     pub recovered_append_time: i64,

@@ -154,7 +154,7 @@ impl ActiveSegment {
     pub fn note(&mut self, header: &EntryHeader) {
         self.epoch_last = self.epoch_last.max(header.epoch.0);
         if header.kind != EntryKind::Gap {
-            self.time_last = header.append_time;
+            self.time_last = header.lane_time_after(self.time_last);
         }
     }
 

@@ -16,6 +16,7 @@ mod housekeeping;
 mod lane_log;
 mod manifest;
 mod memory;
+mod moves;
 mod partitions;
 mod reads;
 mod redo;

@@ -115,11 +115,13 @@ impl Log {
         let is_disk_full = self.view().is_disk_full();
         self.uploader.trims_mut().observe_disk(is_disk_full, now);
 
-        // Lane checkpoints are normally spaced out, but two cases cannot wait. The first is that group and queue state
+        // Lane checkpoints are normally spaced out, but three cases cannot wait. The first is that group and queue state
         // is using up the disk reserve. The second is that a restore point or an eviction is waiting for an
-        // upload. An upload takes effect only once a lane checkpoint names the new root.
+        // upload. An upload takes effect only once a lane checkpoint names the new root. The third is a partition that
+        // has moved away, which followers must stop serving.
         let is_urgent = self.checkpoint_schedule.is_due_for_state(&self.segment_sizes())
-            || self.uploader.is_root_urgent(&self.common, self.view());
+            || self.uploader.is_root_urgent(&self.common, self.view())
+            || self.checkpoint_schedule.has_unlisted_deletion;
         if self.checkpoint_schedule.is_paused(now) && !is_urgent {
             return;
         }

@@ -37,6 +37,8 @@ pub struct EntrySpec<'a> {
     /// How much of the disk reserve the entry may use. `append_entry` raises this for batches that hold group or queue
     /// state.
     pub access: ReserveAccess,
+    /// Upper bound on the append time, in ms since the Unix epoch. A batch from another lane keeps its time this way.
+    pub append_time_max: i64,
 }
 
 impl<'a> EntrySpec<'a> {
@@ -47,7 +49,16 @@ impl<'a> EntrySpec<'a> {
         let record_count = 0;
         let crc_checked = true;
         let access = ReserveAccess::All;
-        Self { kind, partition, partition_at, record_count, body, crc_checked, access }
+        Self {
+            kind,
+            partition,
+            partition_at,
+            record_count,
+            body,
+            crc_checked,
+            access,
+            append_time_max: i64::MAX,
+        }
     }
 
     #[inline]
@@ -60,7 +71,16 @@ impl<'a> EntrySpec<'a> {
         assert_ne!(partition, LOCAL_PARTITION);
 
         let access = ReserveAccess::None;
-        Self { kind, partition, partition_at, record_count, body, crc_checked, access }
+        Self {
+            kind,
+            partition,
+            partition_at,
+            record_count,
+            body,
+            crc_checked,
+            access,
+            append_time_max: i64::MAX,
+        }
     }
 }
 
@@ -161,7 +181,7 @@ impl Appender<'_> {
             lsn: self.tail.next_lsn,
             epoch: self.tail.epoch,
             base_offset,
-            append_time: self.tail.append_time,
+            append_time: self.tail.append_time.min(entry.append_time_max),
             lane: self.common.config.lane,
         };
 

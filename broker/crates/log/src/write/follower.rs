@@ -91,7 +91,7 @@ impl Appender<'_> {
         self.tail.epochs.note(header.epoch, header.lsn);
         match header.kind {
             EntryKind::Gap => self.common.counters.gaps_copied += 1,
-            _ => self.tail.append_time = header.append_time,
+            _ => self.tail.append_time = header.lane_time_after(self.tail.append_time),
         }
         self.common.counters.entries_copied += 1;
         if at.is_some() && !is_state {

@@ -4,6 +4,7 @@ pub mod access;
 pub mod bucket;
 pub mod freshness;
 pub mod live_view;
+pub mod moves;
 pub mod space;
 pub mod status;
 pub mod topics;

@@ -46,7 +46,7 @@ const NO_NEIGHBOR: Refusal = Refusal::new(
 const UNKNOWN_POOL: Refusal = Refusal::new(
     ErrorCode::InvalidConfig,
     "no broker has it: choose one from `corelog cluster pools`, or add it to the brokers' \
-     setting `pools` and restart them. To copy a topic out of that pool, create the copy first",
+     setting `pools` and restart them",
 );
 const POOL_PENDING: Refusal = Refusal::retry_soon(
     ErrorCode::Recovering,
@@ -228,7 +228,7 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
             return Err(about_pool(NEIGHBOR_OUTSIDE_POOL));
         }
     } else if let Some(pool) = pool_of_neighbor {
-        configs.set_pool(pool);
+        configs.set_pool(Some(pool));
     }
 
     Ok(Change::TopicCreate {
@@ -248,7 +248,7 @@ fn require_pool_right(cx: &Cx<'_>, subject: &Subject) -> Result<(), Refusal> {
 }
 
 /// Checks that a pool can accept a new topic.
-fn check_pool(cx: &Cx<'_>, pool: PoolName) -> Result<(), Refusal> {
+pub(super) fn check_pool(cx: &Cx<'_>, pool: PoolName) -> Result<(), Refusal> {
     let state = cx.view.state();
     // This broker may not have registered its pools yet.
     let mut layouts = state.brokers().map(|broker| broker.layout()).chain([cx.config.layout()]);

@@ -66,6 +66,8 @@ impl ControllerHandler<'_> {
             Change::TopicAlter { .. } => Subject::TopicAlteration,
             Change::TopicUndelete { .. } => Subject::TopicUndeletion,
             Change::TopicsPurge { .. } => Subject::TopicPurge,
+            Change::MovesPlan { .. } => Subject::MovePlan,
+            &Change::MoveStep { id, .. } => Subject::MoveStep { id },
             Change::GroupAlter { .. } => Subject::GroupAlteration,
             Change::Access { .. } => Subject::Access,
             Change::Bucket { .. } => Subject::Bucket,
@@ -283,7 +285,8 @@ impl ControllerHandler<'_> {
             let is_done = matches!(decision, Decision::Decided { outcome: Outcome::Done(_), .. });
             // When a change of this kind succeeds, the reply describes the topic. That is impossible until the view
             // includes the change.
-            if is_done && local.subject != Subject::Other {
+            let is_of_move = matches!(local.subject, Subject::MovePlan | Subject::MoveStep { .. });
+            if is_done && local.subject != Subject::Other || is_of_move {
                 self.answer_client(cx, local, Err(NOT_DESCRIBED));
             } else {
                 self.answer(cx, Requester::Local(local), decision);
@@ -410,7 +413,7 @@ impl ControllerHandler<'_> {
         let command = self.controller.lanes_before(cx.config, change)?;
         match self.propose(cx, Proposer::Unattended, &command) {
             Ok(()) => {
-                tracing::info!("adding lanes, so that new partitions reach more shards");
+                tracing::info!("adding lanes for new or moving partitions");
                 self.controller.on_lanes_proposed();
                 Some(Progress::Proposed)
             }

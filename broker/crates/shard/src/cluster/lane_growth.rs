@@ -51,9 +51,15 @@ impl Controller {
         pools::next_command(state, self.observed(&own_record(config)), limits(config))
     }
 
-    /// The command that must precede this change, so that the change's partitions can be spread over more cores.
+    /// The command that must precede this change, so that its partitions have a lane or reach more cores.
     pub(super) fn lanes_before(&self, config: &ShardConfig, change: &Change) -> Option<Command> {
         let state = self.metadata.state();
+        if let Change::MovesPlan { selection } = change {
+            let own = own_record(config);
+            let lane = add_lanes::for_move(state, self.observed(&own), limits(config), selection);
+            return lane.filter(|_| self.is_leading());
+        }
+
         let uncharged = if let Change::Charged { change, .. } = change { change } else { change };
         let (configs, partitions) = match uncharged {
             Change::TopicCreate { name, partitions, configs, beside: None, .. }

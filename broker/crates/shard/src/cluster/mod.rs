@@ -26,6 +26,7 @@ mod first_start;
 mod handler;
 mod healing;
 mod lane_growth;
+pub mod moves;
 mod peers;
 mod purges;
 mod raft_group;

@@ -17,6 +17,7 @@ use corelog_protocol::message::{
     TopicDeleteReply, TopicPurgeReply, TopicUndeleteReply,
 };
 
+use super::moves;
 use super::rollout::Rollouts;
 use super::topic_info::describe_topic;
 use crate::Cx;
@@ -68,6 +69,10 @@ pub(super) enum Subject {
     TopicAlteration,
     TopicUndeletion,
     TopicPurge,
+    MovePlan,
+    MoveStep {
+        id: u64,
+    },
     GroupAlteration,
     /// A change to users, roles or ACL rules. If the change succeeds, the reply waits for the other brokers.
     Access,
@@ -112,6 +117,12 @@ impl Decision {
             Self::Decided { outcome, version } => (outcome, version),
             Self::Refused(refusal) => return Err(refusal),
         };
+        match subject {
+            Subject::MovePlan => return moves::plan_reply(cx, outcome, version),
+            Subject::MoveStep { id } => return moves::step_reply(cx, outcome, id),
+            _ => {}
+        }
+
         let describe = |id| match cx.view.state().topic_with_id(id) {
             Some(topic) => Ok(describe_topic(cx, lanes, topic)),
             None => Err(Refusal::new(
@@ -133,6 +144,8 @@ impl Decision {
                     AdminAnswer::TopicUndelete(TopicUndeleteReply { topic: describe(id)? })
                 }
                 Subject::TopicPurge
+                | Subject::MovePlan
+                | Subject::MoveStep { .. }
                 | Subject::GroupAlteration
                 | Subject::Access
                 | Subject::Bucket

@@ -8,6 +8,7 @@ use corelog_base::limits::GROUP_TICK_MS;
 use corelog_controller::deleted::Purge;
 use corelog_controller::membership::{Facts, MembershipStep, broker_of, member_id, next_step};
 use corelog_controller::metadata::Metadata;
+use corelog_controller::moves::{Move, SealTimers};
 use corelog_controller::raft::{
     MemberChange, Members, PeerMessage, RaftNode, RaftNodeConfig, ReadProgress, ReplicaId, Role,
     Status,
@@ -71,6 +72,7 @@ pub(crate) struct Controller {
     /// topics.
     with_proposed_topics: Option<State>,
     pub(super) lane_growth: LaneGrowth,
+    seal_timers: SealTimers,
     pub(super) keeper: Keeper,
     /// Raft ticks since startup.
     ticks: u64,
@@ -112,6 +114,7 @@ impl Controller {
             view_check: ViewCheck::new(config.life),
             with_proposed_topics: None,
             lane_growth: LaneGrowth::default(),
+            seal_timers: SealTimers::default(),
             keeper: Keeper::default(),
             ticks: 0,
             last_leader: None,
@@ -201,8 +204,16 @@ impl Controller {
     /// notice a joining broker.
     pub fn wants_ticks(&self) -> bool {
         let is_clustered = self.supervisor.is_some();
-        let wants = |node: &RaftNode| is_clustered || node.wants_ticks();
+        let has_seal = || self.metadata.state().moves().started().any(Move::is_sealed);
+        let wants = |node: &RaftNode| is_clustered || node.wants_ticks() || has_seal();
         !self.metadata.is_failed() && self.group.node().is_some_and(wants)
+    }
+
+    /// The command that ends a move's seal after its timeout, if one is due and this broker is the leader.
+    #[inline]
+    pub fn due_unseal(&mut self, now: Monotonic) -> Option<Command> {
+        let moves = Some(self.metadata.state().moves()).filter(|moves| !moves.is_empty())?;
+        self.seal_timers.next_command(moves, now).filter(|_| self.is_leading())
     }
 
     /// Sets the brokers that should lead lanes only if no other broker can.

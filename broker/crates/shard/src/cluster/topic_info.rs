@@ -26,7 +26,7 @@ const REPLICA_BYTES: usize = 12;
 const CONFIG_BYTES: usize = 96;
 
 /// Whether the cluster has more than one broker. If so, clients get the addresses of all brokers.
-fn has_peers(view: &View) -> bool {
+pub(super) fn has_peers(view: &View) -> bool {
     view.state().brokers().nth(1).is_some()
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use corelog_controller::{State, Topic};
-use corelog_protocol::ids::{LaneId, TopicId};
+use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 
 use super::fetch::Fetches;
 use crate::Cx;
@@ -46,6 +46,11 @@ impl Assignment<'_> {
         {
             self.stop_serving(was);
         }
+        if let Some((was, is)) = was_live.zip(is_live).filter(|(_, is)| !is.other_lanes.is_empty())
+        {
+            self.follow_switches(cx, was, is);
+        }
+
         match (old.stored_topic(id), cx.view.state().stored_topic(id)) {
             (_, Some(topic)) => self.open_partitions(cx, topic, is_live.is_some()),
             (Some(purged), None) => self.delete_from_logs(purged),
@@ -59,27 +64,50 @@ impl Assignment<'_> {
         let rules = BatchRules::of(topic, cx.config);
         for (partition, link) in topic.partitions() {
             let Some(lane) = self.lanes.index_of(link.lane) else { continue };
-            open_in_log(self.lanes[lane].log_mut(), partition, topic);
+            open_in_log(self.lanes[lane].log_mut(), cx.view.state(), partition, topic);
             if is_live {
                 self.partitions.open(partition, lane, rules);
+            }
+        }
+
+        for &(partition, id) in &topic.other_lanes {
+            let Some(lane) = self.lanes.index_of(id) else { continue };
+            open_in_log(self.lanes[lane].log_mut(), cx.view.state(), partition, topic);
+        }
+    }
+
+    /// Stops serving the partitions that now belong to another lane, even if that lane is on this shard too.
+    fn follow_switches(&mut self, cx: &Cx<'_>, was: &Topic, is: &Topic) {
+        for ((partition, old), new) in was.partitions().zip(&is.assignments) {
+            let is_here = |lane| self.lanes.index_of(lane).is_some();
+            if old.lane != new.lane && (is_here(old.lane) || is_here(new.lane)) {
+                self.partitions.on_moved(partition, cx.now.monotonic);
+                self.stop_serving_partition(partition);
             }
         }
     }
 
     fn stop_serving(&mut self, topic: &Topic) {
-        for (partition, _) in topic.partitions() {
-            let Some(closed) = self.partitions.remove(partition) else { continue };
-            // Waiting fetches learn that the partition is unknown.
+        topic.partitions().for_each(|(partition, _)| self.stop_serving_partition(partition));
+    }
+
+    fn stop_serving_partition(&mut self, partition: PartitionId) {
+        // Waiting fetches learn that the partition is unknown, or served elsewhere.
+        if let Some(closed) = self.partitions.remove(partition) {
             self.fetches.force_complete_waiters(closed.into_waiters());
         }
     }
 
     fn delete_from_logs(&mut self, topic: &Topic) {
-        for (partition, link) in topic.partitions() {
-            let Some(lane) = self.lanes.index_of(link.lane) else { continue };
-            let log = self.lanes[lane].log_mut();
-            log.delete_partition(partition);
-            log.delete_partition(partition.queue_state());
+        for (partition, _) in topic.partitions() {
+            topic.lanes_of(partition).for_each(|lane| self.delete_from_log(partition, lane));
         }
+    }
+
+    fn delete_from_log(&mut self, partition: PartitionId, lane: LaneId) {
+        let Some(lane) = self.lanes.index_of(lane) else { return };
+        let log = self.lanes[lane].log_mut();
+        log.delete_partition(partition);
+        log.delete_partition(partition.queue_state());
     }
 }

@@ -1,7 +1,7 @@
 //! Requests to delete a partition's records below an offset. The leader's log advances the log start offset, and the
 //! request waits here until that change is committed.
 
-use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, UNKNOWN_PARTITION};
+use corelog_api::refusal::{INTERNAL_TOPIC, MOVING, NOT_LEADER, UNKNOWN_PARTITION};
 use corelog_api::{Caller, Refusal, Reply};
 use corelog_base::account::{Charge, Use};
 use corelog_base::io::time::{Monotonic, Nanos};
@@ -85,6 +85,9 @@ impl DeletionHandler<'_> {
         if lane.is_led_elsewhere() || lane.is_refusing_batches() {
             return Err(NOT_LEADER);
         }
+        if lane.is_closed_for_move(cx.view, request.partition) {
+            return Err(MOVING);
+        }
         lane.log().check_open().map_err(append_refusal)?;
         if request.before
             > lane.log().partition(request.partition).ok_or(UNKNOWN_PARTITION)?.high_watermark
@@ -98,7 +101,7 @@ impl DeletionHandler<'_> {
     /// Replies to the requests that have an outcome.
     pub fn answer_finished(&mut self, cx: &mut Cx<'_>) {
         self.waiting.retain(|deletion| {
-            let Some(outcome) = deletion.outcome(self.lanes, cx.now.monotonic) else { return true };
+            let Some(outcome) = deletion.outcome(cx, self.lanes) else { return true };
             self.connections.reply(cx, deletion.caller, outcome.map(Reply::RecordsDeleted));
             false
         });
@@ -112,20 +115,23 @@ impl Deletion {
 
     /// Returns the new log start offset, or the reason why the request failed. Returns `None` while the request still
     /// has to wait.
-    fn outcome(&self, lanes: &Lanes, now: Monotonic) -> Option<Result<Offset, Refusal>> {
+    fn outcome(&self, cx: &Cx<'_>, lanes: &Lanes) -> Option<Result<Offset, Refusal>> {
         let lane = &lanes[self.lane];
         if lane.state() != LaneState::Serving
             || lane.is_led_elsewhere()
             || lane.log().epoch() != self.epoch
+            || lane.is_closed_for_move(cx.view, self.request.partition)
+            || cx.view.state().is_former_lane(self.request.partition, lane.id())
         {
-            let message = "the leader stepped down before the deletion was committed: repeat it";
+            let message =
+                "the partition's leader changed before the deletion was committed: repeat it";
             return Some(Err(Refusal::new(ErrorCode::OutcomeUnknown, message)));
         }
         let late = Refusal::new(ErrorCode::DeadlineExceeded, "the deletion is not committed yet");
         match lane.log().partition(self.request.partition) {
             None => Some(Err(UNKNOWN_PARTITION)),
             Some(bounds) if bounds.log_start >= self.request.before => Some(Ok(bounds.log_start)),
-            Some(_) => (now >= self.deadline).then_some(Err(late)),
+            Some(_) => (cx.now.monotonic >= self.deadline).then_some(Err(late)),
         }
     }
 }

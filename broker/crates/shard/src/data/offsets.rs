@@ -259,9 +259,12 @@ impl OffsetsHandler<'_> {
         let OffsetsJobs { jobs, ready, paused, damaged, codec, .. } = &mut *self.offsets;
         let Some(job) = jobs.get_mut(id) else { return };
         while let Some(&query) = job.queries.get(job.answers.len()) {
+            // If the partition has moved to another lane on this shard, the search has read from the wrong log.
+            let has_moved = self.partitions.moved_at(query.partition) >= Some(job.started_at);
             let begun = job.searching.take();
             let lane = readable_lane(cx, self.lanes, self.partitions, query.partition);
             let found = lane.and_then(|lane| match begun {
+                Some(_) if has_moved => Err(ErrorCode::NotLeader),
                 Some(searching) => Ok((searching, lane)),
                 None => Ok((Searching::new(lane, query)?, lane)),
             });
@@ -346,6 +349,9 @@ fn readable_lane<'a>(
 ) -> Result<&'a mut Lane, ErrorCode> {
     let local = partitions.get(partition).ok_or_else(|| unknown_partition(cx, partition).code)?;
     let lane = &mut lanes[local.lane()];
+    if lane.is_closed_for_move(cx.view, partition) {
+        return Err(ErrorCode::NotLeader);
+    }
     lane.read_error().map_or(Ok(lane), Err)
 }
 

@@ -10,7 +10,7 @@
 //!   refusal. The exception is a batch that follows an unconfirmed batch on the same connection. If the later batch
 //!   were appended, the unconfirmed one could never be stored.
 
-use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
+use corelog_api::refusal::{INTERNAL_TOPIC, MOVING, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::{
     Allowed, Batch, Caller, Dialect, ProduceRequest, Refusal, Reply, Request, Subject,
 };
@@ -377,6 +377,7 @@ impl ProduceHandler<'_> {
         let CheckedBatch { record_count, producer, intent, is_transactional } = checked;
 
         self.check_lane(cx, lane, new)?;
+        self.check_move(cx, lane, new)?;
         match intent {
             Intent::Append | Intent::Query => {}
             Intent::AppendAt(_) => check_conditional(cx, new)?,
@@ -399,8 +400,13 @@ impl ProduceHandler<'_> {
             match deduplicate(self.lanes[lane].log(), producer, new) {
                 DedupResult::New => {}
                 result
-                    if let Some(refusal) =
-                        sequences::kafka_refusal(cx, &self.lanes[lane], new, result) =>
+                    if let Some(refusal) = sequences::kafka_refusal(
+                        cx,
+                        &self.lanes[lane],
+                        self.partitions,
+                        new,
+                        result,
+                    ) =>
                 {
                     return Err(refusal.into());
                 }
@@ -427,13 +433,7 @@ impl ProduceHandler<'_> {
         if let Some(producer) = producer.as_ref().filter(|_| is_transactional || open.is_some()) {
             check_transaction(cx, self.lanes[lane].log(), producer, new, is_atomic)?;
         }
-        if self.lanes[lane].leader().is_some_and(Leader::quorum_lacks_disk_space) {
-            return Err(NotAppended::Refused(FOLLOWER_DISKS_FULL));
-        }
-        if let Some(refusal) = cx.disk_quota_refusal(produce.partition) {
-            cx.counters.quota_disk_refusals += 1;
-            return Err(NotAppended::Refused(refusal));
-        }
+        self.check_disk_space(cx, lane, new)?;
         // The offset is checked after deduplication, so that the retry of a stored batch is acknowledged.
         if let Intent::AppendAt(expected) = intent
             && !self.ends_at(lane, produce.partition, expected)
@@ -506,6 +506,33 @@ impl ProduceHandler<'_> {
             return Err(NotAppended::Refused(COMMIT_BACKLOG_FULL));
         }
         Ok(())
+    }
+
+    /// Refuses a batch whose partition is being handed over to another lane, or has moved while the batch was waiting.
+    #[inline(always)]
+    fn check_move(&self, cx: &Cx<'_>, lane: LaneIndex, new: &NewBatch) -> Result<(), Refusal> {
+        let (partition, target) = (new.produce.partition, &self.lanes[lane]);
+        let is_refused = match new.checked.producer.filter(|_| new.checked.is_transactional) {
+            Some(batch) => !target.admits_transaction(cx.view, partition, batch.producer),
+            None => target.is_closed_for_move(cx.view, partition),
+        };
+        let has_left = self.partitions.get(partition).is_none_or(|found| found.lane() != lane)
+            && cx.view.state().is_former_lane(partition, target.id());
+        if is_refused || has_left { Err(MOVING) } else { Ok(()) }
+    }
+
+    fn check_disk_space(
+        &self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        new: &NewBatch,
+    ) -> Result<(), Refusal> {
+        if self.lanes[lane].leader().is_some_and(Leader::quorum_lacks_disk_space) {
+            return Err(FOLLOWER_DISKS_FULL);
+        }
+        let refusal = cx.disk_quota_refusal(new.produce.partition);
+        cx.counters.quota_disk_refusals += u64::from(refusal.is_some());
+        refusal.map_or(Ok(()), Err)
     }
 
     #[inline(never)]

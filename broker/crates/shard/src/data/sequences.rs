@@ -10,6 +10,7 @@ use corelog_protocol::ErrorCode;
 use crate::Cx;
 use crate::lanes::batch::NewBatch;
 use crate::lanes::lane::Lane;
+use crate::lanes::partitions::Partitions;
 
 /// How long a producer may wait for a reply from a former leader. librdkafka's `socket.timeout.ms` is one minute.
 const GAP_RETRY_WINDOW: Nanos = Nanos::from_secs(75);
@@ -58,11 +59,15 @@ pub(super) fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> boo
 pub(super) fn kafka_refusal(
     cx: &Cx<'_>,
     lane: &Lane,
+    partitions: &Partitions,
     new: &NewBatch,
     result: DedupResult,
 ) -> Option<Refusal> {
     let Dialect::Kafka { follows_unconfirmed, .. } = new.dialect else { return None };
     let batch = new.checked.producer?;
+
+    let has_moved_within =
+        |window| partitions.has_moved_within(batch.partition, window, cx.now.monotonic);
 
     // The former leader may still have the missing batch. If we reported a gap, librdkafka would bump its epoch and
     // resend its unacknowledged batches. If this batch follows an unconfirmed batch, the connection's
@@ -70,11 +75,12 @@ pub(super) fn kafka_refusal(
     let may_lack_first = result == DedupResult::Unknown
         && batch.sequence != 0
         && !new.checked.is_transactional
-        && lane.is_replicated();
+        && (lane.is_replicated() || has_moved_within(FIRST_BATCH_WINDOW));
     if result == DedupResult::Gap || may_lack_first {
         let window = if may_lack_first { FIRST_BATCH_WINDOW } else { GAP_RETRY_WINDOW };
         let is_leader_new =
-            lane.leader().is_some_and(|leader| cx.now.monotonic < leader.appointed_at() + window);
+            lane.leader().is_some_and(|leader| cx.now.monotonic < leader.appointed_at() + window)
+                || has_moved_within(window);
         return (is_leader_new && !follows_unconfirmed).then_some(GAP_AFTER_LEADER_CHANGE);
     }
 

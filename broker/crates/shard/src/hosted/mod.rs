@@ -22,7 +22,7 @@ pub mod groups;
 mod held_replies;
 mod host;
 pub mod queues;
-mod reader;
+pub mod reader;
 mod replay;
 pub mod transactions;
 
@@ -38,3 +38,5 @@ fn connection_of(cx: &Cx<'_>, caller: Caller) -> Option<ConnectionId> {
         _ => Some(ConnectionId { shard: cx.config.shard, conn: caller.conn()? }),
     }
 }
+
+pub(crate) use host::Leadership;

@@ -58,6 +58,8 @@ pub enum ReadOwner {
     Transactions(PartitionId),
     /// The work queues of this partition.
     Queues(PartitionId),
+    /// The export of a moving partition.
+    Export,
 }
 
 /// A lane with a replica on this shard. Its fields are visible only within this folder, whose files implement the
@@ -552,11 +554,13 @@ impl Lane {
         }
     }
 
-    /// If a recovered log still contains partitions of purged topics, drops those partitions.
+    /// Drops the partitions that the log still contains although their topic was purged, or they have left this lane.
     pub fn drop_purged_partitions(&mut self, view: &View) {
         // Iterate over the log's partitions, because the metadata may list far more purged partitions.
         let known = self.log.partitions().map(|(id, _)| id);
-        let purged: Vec<_> = known.filter(|id| view.state().is_purged(*id)).collect();
+        let state = view.state();
+        let is_gone = |id: &PartitionId| state.is_purged(*id) || state.is_former_lane(*id, self.id);
+        let purged: Vec<_> = known.filter(is_gone).collect();
         purged.into_iter().for_each(|id| self.log.delete_partition(id));
     }
 

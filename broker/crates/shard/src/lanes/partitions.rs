@@ -3,10 +3,11 @@
 //! Partition ids are dense and never reused. So a lookup takes two array accesses: a page of 256 ids, then the entry in
 //! the page.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use corelog_base::io::jobs::JobId;
-use corelog_controller::{LocalRetention, Topic, TopicSettings};
+use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_controller::{LocalRetention, State, Topic, TopicSettings};
 use corelog_log::{Compaction, Log, Retention, Thinning, Tiering};
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{Cleanup, CleanupPolicy, is_state_topic};
@@ -14,6 +15,9 @@ use corelog_replica::Traffic;
 
 use super::inspection::BatchRules;
 use crate::LaneIndex;
+
+/// How long a shard remembers a partition's move. It must cover the windows in `data/sequences.rs`.
+const MOVE_REMEMBERED_FOR: Nanos = Nanos::from_secs(120);
 
 const PAGE: usize = 256;
 const NONE: u32 = u32::MAX;
@@ -123,6 +127,8 @@ pub struct Partitions {
     active: Vec<PartitionId>,
     /// Watched partitions that may have changed. `data/watch/` checks them at the end of the step.
     touched: VecDeque<PartitionId>,
+    /// When each recently moved partition has left, or arrived in, a lane on this shard.
+    moved_at: BTreeMap<PartitionId, Monotonic>,
 }
 
 #[derive(Debug)]
@@ -218,6 +224,22 @@ impl Partitions {
         page.used += 1;
     }
 
+    /// Called when a partition has left, or arrived in, a lane on this shard.
+    pub fn on_moved(&mut self, id: PartitionId, now: Monotonic) {
+        self.moved_at.retain(|_, at| now < *at + MOVE_REMEMBERED_FOR);
+        self.moved_at.insert(id, now);
+    }
+
+    pub fn moved_at(&self, id: PartitionId) -> Option<Monotonic> {
+        self.moved_at.get(&id).copied()
+    }
+
+    /// Whether [`Self::on_moved`] was called for the partition within this time, which is at most two minutes.
+    #[inline]
+    pub fn has_moved_within(&self, id: PartitionId, time: Nanos, now: Monotonic) -> bool {
+        self.moved_at(id).is_some_and(|at| now < at + time)
+    }
+
     pub fn set_watched(&mut self, id: PartitionId, is_watched: bool) {
         if let Some(partition) = self.get_mut(id) {
             partition.is_watched = is_watched;
@@ -268,14 +290,22 @@ impl Partitions {
     }
 }
 
-/// Adds a partition to a log. If the log already has the partition, applies the topic's changed settings.
-pub(crate) fn open_in_log(log: &mut Log, partition: PartitionId, topic: &Topic) {
+/// Adds a partition to a log. If the log already has the partition, applies the topic's changed settings. If the
+/// partition has left the log's lane, deletes it instead.
+pub(crate) fn open_in_log(log: &mut Log, metadata: &State, partition: PartitionId, topic: &Topic) {
+    if !topic.other_lanes.is_empty() && metadata.is_former_lane(partition, log.config().lane) {
+        return log.retire_partition(partition);
+    }
+
     let TopicSettings { retention_ms, retention_bytes, cleanup, .. } = topic.settings;
     log.open_partition(partition, Retention { age_ms: retention_ms, bytes: retention_bytes });
     if is_state_topic(&topic.name) {
         log.set_holds_state(partition);
     }
     let Cleanup { policy, lag_ms_min, lag_ms_max, tombstone_ms } = cleanup;
+    // The target of a move may already have a value, so the source must keep the tombstone that deletes it.
+    let is_moving = metadata.moves().started_for(partition).is_some();
+    let tombstone_ms = if is_moving { i64::MAX as u64 } else { tombstone_ms };
     let dirty_permille_min = topic.dirty_permille_min();
     let compaction = Compaction {
         lag_ms_min,

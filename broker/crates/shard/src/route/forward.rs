@@ -16,7 +16,7 @@ use corelog_base::io::memory::slot_bytes;
 use corelog_base::limits::FORWARDS_MAX;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::ShardId;
-use corelog_protocol::message::{GroupRequest, QueueRequest};
+use corelog_protocol::message::{GroupRequest, MoveRequest, QueueRequest};
 
 use super::CallerIndex;
 use super::fan_out::REPORT_BYTES;
@@ -246,6 +246,12 @@ pub(crate) fn held_bytes(request: &Request) -> usize {
         Request::Admin(request) if request.is_report() => REPORT_BYTES,
         Request::Admin(request) => REQUEST_BYTES + request.heap_bytes(),
         Request::DeleteRecords(_) => REQUEST_BYTES,
+        Request::Move(request) => match &**request {
+            MoveRequest::Import(import) => {
+                REQUEST_BYTES + import.chunk.as_ref().map_or(0, Vec::len)
+            }
+            MoveRequest::Export(export) => REQUEST_BYTES + size_of_val(&export.positions[..]),
+        },
         Request::Transaction(request) => REQUEST_BYTES + request.heap_bytes(),
     }
 }

@@ -34,6 +34,8 @@ pub(crate) fn unknown_partition(cx: &Cx<'_>, partition: PartitionId) -> Refusal 
     }
     match cx.view.locate(partition, cx.config.layout()) {
         Some(location) if location.broker != Some(cx.view.me()) => return NOT_LEADER,
+        // The partition has moved since the request was routed.
+        Some(location) if location.shard != cx.config.shard => return NOT_LEADER,
         None if cx.view.version() > 0 => {}
         // This shard has not opened the partition's lane yet.
         _ => return RECOVERING,

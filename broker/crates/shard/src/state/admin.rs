@@ -6,7 +6,7 @@ use corelog_protocol::message::{AdminAnswer, AdminCall};
 
 use super::ShardState;
 use crate::Cx;
-use crate::admin::{access, bucket, live_view, topics};
+use crate::admin::{access, bucket, live_view, moves, topics};
 use crate::hosted::queues::dead_letters::check_group_configs;
 use crate::wire::list_clients;
 
@@ -101,6 +101,12 @@ impl ShardState {
             AdminCall::TopicDelete(delete) => Next::Change(topics::deletion(cx, delete)),
             AdminCall::TopicUndelete(undelete) => Next::Change(topics::undeletion(cx, undelete)?),
             AdminCall::TopicPurge(purge) => Next::Change(topics::purge(cx, purge)?),
+            AdminCall::MoveList(list) => AdminAnswer::MoveList(moves::list(cx, &list)).into(),
+            AdminCall::MovePlan(plan) => match (plan.check_only, moves::plan(cx, plan)?) {
+                (false, (change, reply)) if !reply.moves.is_empty() => Next::Change(change),
+                (_, (_, reply)) => AdminAnswer::MovePlan(reply).into(),
+            },
+            AdminCall::MoveAdvance(advance) => Next::Change(moves::advance(&advance)),
             AdminCall::Operate(operate) => Next::Change(topics::operation(operate)),
             AdminCall::AccessChange(change) => Next::Change(access::change(cx, change)?),
             AdminCall::BucketOperate(operate) => {

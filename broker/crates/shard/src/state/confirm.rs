@@ -213,6 +213,7 @@ impl ShardState {
             | Request::Group(_)
             | Request::KafkaGroup(_)
             | Request::Queue(_)
+            | Request::Move(_)
             | Request::Admin(_) => Vec::new(),
         };
         lanes.sort_unstable();

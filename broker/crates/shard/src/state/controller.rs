@@ -82,6 +82,7 @@ impl ShardState {
             Some(Err(_)) => return,
             None => {}
         }
+        self.end_overdue_seal(cx);
         if self.is_leading_metadata() {
             self.supervise_lanes(cx);
             self.balance_leaders(cx);
@@ -244,6 +245,16 @@ impl ShardState {
         if self.propose(cx, Proposer::Unattended, &command).is_ok() {
             cx.counters.leaders_balanced += 1;
             tracing::info!(?command, "transferring a lane to balance load");
+        }
+    }
+
+    fn end_overdue_seal(&mut self, cx: &mut Cx<'_>) {
+        let command = self.controller.as_mut().and_then(|it| it.due_unseal(cx.now.monotonic));
+        if let Some(command) = command
+            && self.propose(cx, Proposer::Unattended, &command).is_ok()
+        {
+            cx.counters.move_seals_timed_out += 1;
+            tracing::warn!(?command, "a move has not switched lanes in time: resuming its writes");
         }
     }
 

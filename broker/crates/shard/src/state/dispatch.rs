@@ -12,12 +12,13 @@
 //! `route` does not check that this shard *leads* a partition: the handler does. `docs/internals/CONTRIBUTING.md` lists
 //! the steps for a new kind of request.
 
-use corelog_api::refusal::{CANCELED, NOT_LEADER, REMOVED, STOPPING};
+use corelog_api::refusal::{CANCELED, MOVING, NOT_LEADER, REMOVED, STOPPING};
 use corelog_api::{
-    AdminRequest, AdminRoute, Allowed, Caller, Callers, Grants, Invalid, Refusal, Relay, Request,
-    SubFetchKind, Subject, Ticket,
+    AdminRequest, AdminRoute, Allowed, Caller, Callers, Dialect, Grants, Invalid, ProduceRequest,
+    Refusal, Relay, Request, SubFetchKind, Subject, Ticket,
 };
 use corelog_base::io::connection::Conn;
+use corelog_base::io::time::Nanos;
 use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_protocol::message::AdminCall;
@@ -27,9 +28,13 @@ use super::denial::refusal_of;
 use crate::Cx;
 use crate::admin::{access, freshness, space};
 use crate::data::fetch::Fetches;
+use crate::moves::lane_of;
 use crate::route::{Merged, Part, partition_owner};
 use crate::step::work::cost;
 use crate::wire::{Flow, ReaderId, loans, rights};
+
+/// For this long after a partition has moved to another shard, native producers are redirected there.
+const REDIRECT_TIME: Nanos = Nanos::from_secs(2);
 
 /// Where a client's request runs.
 enum Route {
@@ -195,7 +200,7 @@ impl ShardState {
         };
         let split_unless = |are_all_here| if are_all_here { Route::Here } else { Route::Split };
         match request {
-            Request::Produce(produce) => self.route_to_owner(cx, produce.header.partition),
+            Request::Produce(produce) => self.route_batch(cx, produce),
             Request::DeleteRecords(deletion) => self.route_to_owner(cx, deletion.partition),
             Request::Fetch(fetch, _) => {
                 Ok(split_unless(fetch.partitions.iter().all(|wanted| is_here(wanted.partition))))
@@ -211,7 +216,14 @@ impl ShardState {
                 self.route_to_owner(cx, request.partition()).or(Err(NOT_LEADER))
             }
             Request::Transaction(request) => {
-                self.route_to_owner(cx, self.transaction_subject(request)?)
+                let route = self.route_to_owner(cx, self.transaction_subject(request)?);
+                route.map_err(|refusal| self.split_write_refusal(cx, request).unwrap_or(refusal))
+            }
+            Request::Move(request) => {
+                Ok(match cx.view.lane_shard(lane_of(request), cx.config.layout()) {
+                    shard if shard == cx.config.shard => Route::Here,
+                    shard => Route::Shard(shard),
+                })
             }
             Request::Admin(request) => Ok(match request.route() {
                 AdminRoute::Here => Route::Here,
@@ -223,6 +235,17 @@ impl ShardState {
                 AdminRoute::EveryShard(_) => Route::Split,
             }),
         }
+    }
+
+    #[inline(always)]
+    fn route_batch(&self, cx: &Cx<'_>, produce: &ProduceRequest) -> Result<Route, Refusal> {
+        let partition = produce.header.partition;
+        let route = self.route_to_owner(cx, partition)?;
+        // If the batch were forwarded, its producer would keep using this shard until it next refreshes its metadata.
+        let has_just_left = matches!(route, Route::Shard(_))
+            && produce.dialect == Dialect::Native
+            && self.partitions.has_moved_within(partition, REDIRECT_TIME, cx.now.monotonic);
+        if has_just_left { Err(MOVING) } else { Ok(route) }
     }
 
     #[inline(always)]
@@ -270,6 +293,11 @@ impl ShardState {
             Request::Queue(request) => self.queues().on_request(cx, caller, subject, *request),
             Request::Transaction(request) => {
                 self.execute_transaction(cx, caller, subject, *request)
+            }
+            Request::Move(request) => {
+                if let Err(refusal) = self.moves.start(cx, &self.lanes, caller, *request) {
+                    self.connections.refuse(cx, caller, refusal);
+                }
             }
             Request::Admin(request) => {
                 if request.is_report() {

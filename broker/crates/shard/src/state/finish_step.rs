@@ -59,6 +59,10 @@ impl ShardState {
             }
             has_read = true;
         }
+        if !self.moves.is_idle() {
+            self.run_moves(cx);
+            has_read = true;
+        }
         if has_read {
             self.handle_log_events(cx);
         }
@@ -100,6 +104,17 @@ impl ShardState {
             self.steps_down_for_damage(cx, lane);
         }
         for change in follow_up.changes {
+            self.propose_change(cx, change);
+        }
+    }
+
+    fn run_moves(&mut self, cx: &mut Cx<'_>) {
+        let follow_up = self.moves.advance(cx, &mut self.connections, &mut self.lanes);
+        for lane in follow_up.damaged_lanes {
+            self.steps_down_for_damage(cx, lane);
+        }
+        // If a proposal is lost, the seal times out and the client tries again.
+        for change in follow_up.switches {
             self.propose_change(cx, change);
         }
     }
@@ -225,6 +240,9 @@ impl ShardState {
             Some(ReadOwner::Offsets(id)) => {
                 self.offsets.on_read(cx, &self.lanes[lane], id, answer, pieces)
             }
+            Some(ReadOwner::Export) => {
+                self.moves.on_read(cx, &mut self.lanes, (lane, read), answer, pieces)
+            }
             None => {
                 for piece in pieces {
                     cx.memory.release(piece.slot);
@@ -331,7 +349,10 @@ impl ShardState {
             match reader {
                 ReadOwner::Fetch(id) => self.fetches.on_loaded(id, lane, load),
                 ReadOwner::Offsets(id) => self.offsets.retry(id),
-                ReadOwner::Groups(_) | ReadOwner::Queues(_) | ReadOwner::Transactions(_) => {}
+                ReadOwner::Groups(_)
+                | ReadOwner::Queues(_)
+                | ReadOwner::Transactions(_)
+                | ReadOwner::Export => {}
             }
         }
     }
@@ -342,7 +363,10 @@ impl ShardState {
             match reader {
                 ReadOwner::Fetch(id) => self.fetches.retry_fetch(id),
                 ReadOwner::Offsets(id) => self.offsets.retry(id),
-                ReadOwner::Groups(_) | ReadOwner::Queues(_) | ReadOwner::Transactions(_) => {}
+                ReadOwner::Groups(_)
+                | ReadOwner::Queues(_)
+                | ReadOwner::Transactions(_)
+                | ReadOwner::Export => {}
             }
         }
     }

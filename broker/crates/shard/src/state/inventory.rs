@@ -87,7 +87,7 @@ impl ShardState {
             let room = SLICE_ITEMS - items;
             items += match self.inventory.next {
                 Stage::Partitions { lane, position } => {
-                    self.collect_partitions(lane, position, room)
+                    self.collect_partitions(cx, lane, position, room)
                 }
                 Stage::Groups { number } => {
                     let count_max = room.div_ceil(ITEMS_PER_GROUP);
@@ -102,7 +102,13 @@ impl ShardState {
 
     /// Collects partitions for the inventory. Like `collect_groups` and `collect_queues`, it advances the stage and
     /// returns the number of items visited.
-    fn collect_partitions(&mut self, index: LaneIndex, position: usize, room: usize) -> usize {
+    fn collect_partitions(
+        &mut self,
+        cx: &Cx<'_>,
+        index: LaneIndex,
+        position: usize,
+        room: usize,
+    ) -> usize {
         let partial = &mut self.inventory;
         if index >= self.lanes.next_index() {
             partial.next = Stage::Groups { number: 0 };
@@ -116,7 +122,9 @@ impl ShardState {
             for (partition, bytes) in lane.log().live_partitions(position).take(room) {
                 count += 1;
                 *lane_bytes += bytes;
-                if bytes > 0 {
+                // A partial copy must not count against its topic's disk quota.
+                let arriving = cx.view.state().moves().started_for(partition);
+                if bytes > 0 && arriving.is_none_or(|it| it.route.target != lane.id()) {
                     partial.inventory.partitions.push((partition, bytes));
                 }
             }

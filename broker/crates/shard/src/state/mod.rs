@@ -104,6 +104,7 @@ pub(crate) struct ShardState {
     offsets: OffsetsJobs,
     deletions: Vec<Deletion>,
     deletion_permits: DeletionPermits,
+    moves: crate::moves::MoveRequests,
     unconfirmed: Unconfirmed,
     space: DiskSpace,
     health: HealthExchange,

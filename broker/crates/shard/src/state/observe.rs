@@ -79,6 +79,7 @@ impl Shard {
             });
         }
         observation.faults.extend(state.degraded.faults(cx));
+        observation.faults.extend(state.moves.faults(cx, &state.lanes));
         let controller = state.controller.as_ref();
         observation
             .faults

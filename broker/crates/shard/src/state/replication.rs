@@ -113,9 +113,12 @@ impl ShardState {
             match read {
                 ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
                 ReadOwner::Offsets(id) => self.offsets.retry(id),
-                // These readers need no notification, because coordinators and queues are dropped when their leadership
+                // These readers need no notification, because coordinators, queues and exports are dropped when their leadership
                 // ends.
-                ReadOwner::Groups(_) | ReadOwner::Queues(_) | ReadOwner::Transactions(_) => {}
+                ReadOwner::Groups(_)
+                | ReadOwner::Queues(_)
+                | ReadOwner::Transactions(_)
+                | ReadOwner::Export => {}
             }
         }
         true

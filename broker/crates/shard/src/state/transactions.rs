@@ -11,7 +11,7 @@ use corelog_protocol::message::{group_home, producer_home, transaction_home};
 
 use super::ShardState;
 use crate::Cx;
-use crate::data::transactions::ParticipantHandler;
+use crate::data::transactions::{ParticipantHandler, check_one_lane};
 use crate::hosted::transactions::CoordinatorsHandler;
 use crate::step::message::ShardMessage;
 
@@ -56,6 +56,19 @@ impl ShardState {
             }),
         };
         partition.ok_or(NOT_LEADER)
+    }
+
+    /// Refuses a write whose parts are in different lanes. After a move no broker may lead all of them, so `NotLeader`
+    /// would send the client in circles.
+    pub(super) fn split_write_refusal(
+        &self,
+        cx: &Cx<'_>,
+        request: &TransactionRequest,
+    ) -> Option<Refusal> {
+        let TransactionRequest::Write(write) = request else { return None };
+        let group = write.offsets.as_ref().map(|staged| group_home(&staged.group));
+        let group_partition = group.and_then(|home| self.groups.coordinator_partition(home));
+        check_one_lane(cx, write, group_partition).err()
     }
 
     #[inline(never)]

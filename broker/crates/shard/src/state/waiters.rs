@@ -46,6 +46,7 @@ pub(super) fn each_waiter(mut visit: impl FnMut(Waiter)) {
     visit(LOOKUPS);
     visit(WATCHES);
     visit(DELETIONS);
+    visit(MOVES);
     visit(ROUTED);
     visit(LOGINS);
     visit(LOGS);
@@ -167,6 +168,12 @@ const WATCHES: Waiter = Waiter {
 const DELETIONS: Waiter = Waiter {
     deadline: |state, _| state.deletions.iter().map(|deletion| deletion.deadline()).min(),
     is_idle: |state| state.deletions.is_empty(),
+    ..DEFAULTS
+};
+
+const MOVES: Waiter = Waiter {
+    deadline: |state, cx| state.moves.next_deadline(cx.now.monotonic),
+    is_idle: |state| state.moves.is_idle(),
     ..DEFAULTS
 };
 

@@ -78,6 +78,10 @@ counters! {
     batches_duplicate,
     /// Batches with an unknown outcome that were resolved as never stored.
     batches_fenced,
+    /// Bytes of batches appended for partitions that are moving to a lane on this shard.
+    move_bytes_in,
+    /// Seals of moves that this controller has ended after their timeout.
+    move_seals_timed_out,
     /// Conditional batches that did not get their expected offset.
     batches_offset_mismatch,
     batches_out_of_sequence,

@@ -71,6 +71,11 @@ pub(crate) mod cost {
         REQUEST + 8 * bytes as u64
     }
 
+    /// Like [`message`], for the chunk of a partition move. That is one large field, which is only copied.
+    pub const fn chunk(bytes: usize) -> u64 {
+        REQUEST + 2 * copy(bytes as u64)
+    }
+
     /// Cost of checksumming and copying this many bytes.
     pub const fn copy(bytes: u64) -> u64 {
         bytes / 2

@@ -165,8 +165,9 @@ impl Connections {
             all.sessions.get(conn).map_or(0, |session| session.outgoing.pending_bytes())
         };
         let unsent_before = unsent(self);
+        let cost = if matches!(result, Ok(Reply::Move(_))) { cost::chunk } else { cost::message };
         send_result(cx, &mut self.sessions, &mut self.quotas, conn, ticket, result);
-        cx.work.add(cost::message(unsent(self).saturating_sub(unsent_before)));
+        cx.work.add(cost(unsent(self).saturating_sub(unsent_before)));
     }
 
     #[cold]

@@ -283,7 +283,18 @@ impl Receiver<'_> {
                 (_, Role::Peer { .. }) => FRAME_BYTES_HARD,
             };
             let bytes = cx.memory.piece(piece);
-            let header = match FrameHeader::decode(bytes, frame_bytes_max as u32) {
+            let decoded = match FrameHeader::decode(bytes, frame_bytes_max as u32) {
+                // A move has to carry batches that Kafka clients have sent, and those may exceed the frame limit.
+                Err(FrameError::TooLarge { kind, .. })
+                    if kind == FrameKind::MoveImport.to_wire()
+                        && (session.phase, session.role) == (Phase::Open, Role::Client)
+                        && cx.view.state().moves().started().next().is_some() =>
+                {
+                    FrameHeader::decode(bytes, FRAME_BYTES_HARD as u32)
+                }
+                decoded => decoded,
+            };
+            let header = match decoded {
                 Ok(header) => header,
                 Err(FrameError::Incomplete { need, .. }) => {
                     return unparsed.stop(ParseEnd::Partial(need as usize));
@@ -334,7 +345,12 @@ impl Receiver<'_> {
         unparsed.consume(session, frame.piece.len as usize);
 
         if frame.header.kind != FrameKind::Produce && session.role == Role::Client {
-            cx.work.add(cost::message(frame.header.control_range().len()));
+            let cost = if frame.header.kind == FrameKind::MoveImport {
+                cost::chunk
+            } else {
+                cost::message
+            };
+            cx.work.add(cost(frame.header.control_range().len()));
         }
     }
 

@@ -117,7 +117,8 @@ def dismiss_guests(programs, signal):
 def run_faults(trial, cluster, programs):
     chance = random.Random(trial.options.seed)
     renewed_topics = [f"{program.name}-renewed" for program in programs]
-    weights = Faults(cluster, chance, renewed_topics, PARTITIONS, lambda: wait_for_progress(cluster, programs)).all()
+    kept_topics = [f"{program.name}-{topic}" for program in programs for topic in TOPICS if topic != "renewed"]
+    weights = Faults(cluster, chance, kept_topics, renewed_topics, PARTITIONS, lambda: wait_for_progress(cluster, programs)).all()
     weights = {fault: weight for fault, weight in weights.items() if re.search(trial.options.faults, fault.__name__)}
     kinds = list(weights)
     join = trial.folder / "join"

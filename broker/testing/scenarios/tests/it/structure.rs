@@ -7,8 +7,10 @@ use std::path::{Path, PathBuf};
 use crate::purity::{code_of, sources};
 
 /// The folders of the shard, lowest first. Each may import only from those before it.
-const SHARD_FOLDERS: [&str; 10] =
-    ["step", "wire", "lanes", "observe", "route", "hosted", "data", "cluster", "admin", "state"];
+const SHARD_FOLDERS: [&str; 11] = [
+    "step", "wire", "lanes", "observe", "route", "hosted", "data", "moves", "cluster", "admin",
+    "state",
+];
 /// The names that a folder may import from the crate root. All except `Shard` belong to `step`.
 const SHARD_ROOT_NAMES: [&str; 4] = ["Cx", "LaneIndex", "ShardConfig", "Shard"];
 
@@ -33,7 +35,7 @@ const LOG_FOLDERS: [&str; 16] = [
 ];
 
 /// The client engine's folders, lowest first, in the order of the table in its `mod.rs`.
-const ENGINE_FOLDERS: [&str; 9] = [
+const ENGINE_FOLDERS: [&str; 10] = [
     "step",
     "connection",
     "cluster",
@@ -43,6 +45,7 @@ const ENGINE_FOLDERS: [&str; 9] = [
     "worker",
     "dispatch",
     "transaction",
+    "moves",
 ];
 
 const FUNCTION_LINES_MAX: usize = 100;

@@ -6,6 +6,7 @@ use corelog_protocol::Durability;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::ids::PartitionId;
+use corelog_protocol::message::QueueWatch;
 use corelog_protocol::produce::{Intent, Produce};
 
 use crate::trace::{Checked, Violation};
@@ -19,6 +20,10 @@ pub enum Request {
         body_crc: u32,
         record_count: u32,
         may_be_fenced: bool,
+    },
+    /// The broker may hold this request for so many ns. The workers of a queue with many partitions choose up to a minute.
+    QueueWatch {
+        wait: u64,
     },
     Other(FrameKind),
 }
@@ -39,7 +44,14 @@ impl Request {
             let may_be_fenced = matches!(intent, Intent::AppendAt(_) | Intent::Fence { .. });
             Some(Request::Produce { partition, durability, body_crc, record_count, may_be_fenced })
         };
-        header.kind.is_produce().then(produce).flatten().unwrap_or(Request::Other(header.kind))
+        let watch = || QueueWatch::decode(header.control(frame).ok()?).ok();
+        let known = match header.kind {
+            FrameKind::QueueWatch => {
+                watch().map(|it| Request::QueueWatch { wait: u64::from(it.wait_ms) * 1_000_000 })
+            }
+            kind => kind.is_produce().then(produce).flatten(),
+        };
+        known.unwrap_or(Request::Other(header.kind))
     }
 
     fn needs_answer(&self) -> bool {
@@ -140,7 +152,8 @@ impl AnswerCheck {
         patience: u64,
     ) -> Checked {
         let late = open.find(|(_, (since, request))| {
-            request.needs_answer() && now.saturating_sub(*since) > patience
+            let wait = if let Request::QueueWatch { wait } = request { *wait } else { 0 };
+            request.needs_answer() && now.saturating_sub(*since) > patience + wait
         });
         match late {
             Some(((link, correlation), (since, request))) => {

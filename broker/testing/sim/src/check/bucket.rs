@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use corelog_protocol::entry::EntryHeader;
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 
 use super::entries::{entries, entry_positions};
 use super::expired::Expired;
 use crate::trace::{Checked, Violation};
 
-type Place = (PartitionId, Offset);
+type Place = (LaneId, PartitionId, Offset);
 
 #[derive(Debug, Default)]
 pub struct BucketCheck {
@@ -30,14 +30,19 @@ struct CommittedBatch {
 impl BucketCheck {
     pub fn on_committed_batch(&mut self, header: &EntryHeader) {
         self.batches.insert(
-            (header.partition, header.base_offset),
+            (header.lane, header.partition, header.base_offset),
             CommittedBatch { header: *header, pack_count: 0, is_read_back: false },
         );
     }
 
-    /// The committed batches of a partition.
-    pub fn batches_of(&self, partition: PartitionId) -> impl Iterator<Item = &EntryHeader> {
-        let batches = self.batches.range((partition, Offset(0))..(partition, Offset(u64::MAX)));
+    /// The committed batches of a partition in one lane.
+    pub fn batches_of(
+        &self,
+        lane: LaneId,
+        partition: PartitionId,
+    ) -> impl Iterator<Item = &EntryHeader> {
+        let batches =
+            self.batches.range((lane, partition, Offset(0))..(lane, partition, Offset(u64::MAX)));
         batches.map(|(_, batch)| &batch.header)
     }
 
@@ -45,7 +50,7 @@ impl BucketCheck {
         super::forgeries::check(content, "uploaded")?;
         let mut places = Vec::new();
         for ((header, _), position) in entries(content).zip(entry_positions(content, 0)) {
-            let place = (header.partition, header.base_offset);
+            let place = (header.lane, header.partition, header.base_offset);
             match self.batches.get_mut(&place) {
                 Some(batch)
                     if (batch.header.epoch, batch.header.lsn) == (header.epoch, header.lsn) =>
@@ -109,12 +114,13 @@ impl BucketCheck {
     /// Called when the local start offset has advanced past these offsets.
     pub fn on_evicted(
         &mut self,
+        lane: LaneId,
         partition: PartitionId,
         from: Offset,
         to: Offset,
         expired: &Expired,
     ) -> Checked {
-        for (_, batch) in self.batches.range((partition, from)..(partition, to)) {
+        for (_, batch) in self.batches.range((lane, partition, from)..(lane, partition, to)) {
             self.evictions_looked += 1;
             if batch.is_lost(expired) {
                 return Err(Violation::new(

@@ -15,6 +15,7 @@ use super::bucket::BucketCheck;
 use super::corrupt::CorruptEntries;
 use super::disks::{Disks, Id, Known, Sequence, end_of};
 use super::expired::Expired;
+use super::moves::MoveCheck;
 use crate::trace::{Checked, Violation};
 
 #[derive(Clone, Copy, Debug)]
@@ -58,8 +59,8 @@ pub struct Commits {
     /// The quorum for a lane that has not appeared in any view.
     quorum: usize,
     lanes: BTreeMap<u32, Lane>,
-    /// The next offset of each partition.
-    offsets: BTreeMap<u32, u64>,
+    /// The next offset of each partition, by lane and partition.
+    offsets: BTreeMap<(u32, u32), u64>,
     sequences: BTreeMap<Sequence, (u32, u64)>,
     /// The producers whose sequences may appear twice, and how often that has happened.
     may_repeat: BTreeSet<u64>,
@@ -68,6 +69,8 @@ pub struct Commits {
     is_damaged: bool,
     pub expired: Expired,
     pub bucket: BucketCheck,
+    /// `None` in a run without moves, because this checker remembers every record.
+    pub moves: Option<MoveCheck>,
     pub looked: u64,
     pub sequences_looked: u64,
     pub replicas_looked: u64,
@@ -85,6 +88,7 @@ impl Commits {
             is_damaged: false,
             expired: Expired::default(),
             bucket: BucketCheck::default(),
+            moves: None,
             looked: 0,
             sequences_looked: 0,
             replicas_looked: 0,
@@ -102,6 +106,12 @@ impl Commits {
 
     /// I14: a lane's new replica must already have copied its entries, except expired ones.
     pub fn on_view(&mut self, state: &State, disks: &Disks) -> Checked {
+        if let Some(moves) = &mut self.moves
+            && !disks.is_damaged
+            && state.version() > self.expired.state().version()
+        {
+            moves.on_view(self.expired.state(), state)?;
+        }
         self.expired.on_view(state);
         for record in state.lanes() {
             let lane = self.lanes.entry(record.id.0).or_default();
@@ -187,6 +197,12 @@ impl Commits {
         }
     }
 
+    /// Whether this entry is known to be committed.
+    pub fn has(&self, lane: u32, lsn: u64, id: Id) -> bool {
+        let committed = self.lanes.get(&lane).and_then(|lane| lane.log.get(lsn as usize));
+        committed.is_some_and(|committed| committed.id == id)
+    }
+
     /// Checks that a later leader does not overwrite a committed entry.
     pub fn on_durable(
         &mut self,
@@ -213,14 +229,20 @@ impl Commits {
         let Some(known) = disks.known(lane, id.epoch, lsn) else { return Ok(()) };
         self.expired.on_committed(&known.header, &known.content);
         for &(partition, start) in &known.content.local_starts {
-            let previous = self.expired.move_local_start(partition, start);
+            let previous = self.expired.move_local_start(known.header.lane, partition, start);
             if previous < start && !self.is_damaged {
-                self.bucket.on_evicted(partition, previous, start, &self.expired)?;
+                self.bucket.on_evicted(
+                    known.header.lane,
+                    partition,
+                    previous,
+                    start,
+                    &self.expired,
+                )?;
             }
         }
         if known.header.kind == EntryKind::Batch {
             self.bucket.on_committed_batch(&known.header);
-            let next = self.offsets.entry(known.header.partition.0).or_default();
+            let next = self.offsets.entry((lane, known.header.partition.0)).or_default();
             let base = known.header.base_offset.0;
             if base != *next && !(self.is_damaged && base > *next) {
                 let text =
@@ -228,6 +250,9 @@ impl Commits {
                 return Err(Violation::new("I4", text));
             }
             *next = base + u64::from(known.header.offsets);
+            if let Some(moves) = self.moves.as_mut().filter(|_| !disks.is_damaged) {
+                moves.on_committed_batch(&known.header, &known.content, &self.expired)?;
+            }
         }
         if let Some(sequence) = known.sequence {
             self.sequences_looked += 1;
@@ -257,15 +282,20 @@ impl Commits {
                     && header.kind == EntryKind::Batch
                 {
                     let end = header.base_offset.0 + u64::from(header.offsets);
-                    self.offsets.insert(header.partition.0, end);
+                    self.offsets.insert((*lane, header.partition.0), end);
                 }
             }
         }
     }
 
     /// The high watermark of each partition.
-    pub fn offsets(&self) -> &BTreeMap<u32, u64> {
-        &self.offsets
+    pub fn offsets(&self) -> BTreeMap<u32, u64> {
+        let mut highest = BTreeMap::new();
+        for (&(_, partition), &end) in &self.offsets {
+            let known = highest.entry(partition).or_default();
+            *known = end.max(*known);
+        }
+        highest
     }
 
     /// Committed entries by lane.

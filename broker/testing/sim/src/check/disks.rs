@@ -315,12 +315,17 @@ impl Disks {
         known: &Known,
         header: &EntryHeader,
         body: &[u8],
+        expired: &Expired,
         may_be_removed: impl Fn(u64) -> bool,
     ) -> bool {
         let (kept, all) = (Content::of(header, body).records, &known.content.records);
         let EntryHeader { body_len, body_crc, offsets, .. } = known.header;
+        // A move copies batches that have already been compacted.
+        let topic = expired.state().stored_topic_of(header.partition.without_queue_state());
+        let is_original = all.len() == offsets as usize
+            || topic.is_none_or(|topic| !topic.other_lanes.is_empty());
         known.header == EntryHeader { body_len, body_crc, ..*header }
-            && all.len() == offsets as usize
+            && is_original
             && kept.len() < all.len()
             && kept.iter().all(|record| all.contains(record))
             && all.iter().all(|record| kept.contains(record) || may_be_removed(record.offset))
@@ -349,7 +354,7 @@ impl Disks {
                 let may_be_removed =
                     |offset| self.is_damaged || expired.may_be_compacted(header.partition, offset);
                 if slot.get().id != id
-                    && Self::is_compacted(slot.get(), header, body, may_be_removed)
+                    && Self::is_compacted(slot.get(), header, body, expired, may_be_removed)
                 {
                     self.originals.insert(id, slot.get().id);
                     return Ok(());
@@ -391,13 +396,15 @@ impl Disks {
 
     /// Finds where an acknowledged batch is stored.
     pub fn find(&self, placed: &Placed, epoch: Epoch) -> Option<(u32, u64, Id)> {
-        let places = self.places.get(placed)?;
-        let places = places.iter().filter(|(_, _, of)| *of == epoch.0);
-        let mut found = places.filter_map(|(lane, lsn, epoch)| {
+        self.find_all(placed).filter(|(_, _, id)| id.epoch == epoch.0).last()
+    }
+
+    /// Every lane, LSN and entry at which a batch has been stored.
+    pub fn find_all(&self, placed: &Placed) -> impl Iterator<Item = (u32, u64, Id)> {
+        self.places.get(placed).into_iter().flatten().filter_map(move |(lane, lsn, epoch)| {
             let known = self.known(*lane, *epoch, *lsn)?;
             (placed_of(&known.header) == *placed).then_some((*lane, *lsn, known.id))
-        });
-        found.next_back()
+        })
     }
 
     /// Whether a batch with these bytes was ever durable on a disk, or sent to a follower.

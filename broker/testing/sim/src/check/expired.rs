@@ -17,7 +17,8 @@ use corelog_protocol::ids::{LaneId, Lsn, Offset, PartitionId, ProducerId};
 #[derive(Debug, Default)]
 pub struct Expired {
     starts: BTreeMap<PartitionId, Offset>,
-    local_starts: BTreeMap<PartitionId, Offset>,
+    /// A moving partition has one in each lane.
+    local_starts: BTreeMap<(LaneId, PartitionId), Offset>,
     /// LSN of the latest committed lane checkpoint.
     checkpoints: BTreeMap<LaneId, Lsn>,
     /// Committed records with a key, by partition and offset.
@@ -158,11 +159,16 @@ impl Expired {
         if self.removed_jobs.get(&partition).is_some_and(|jobs| jobs.contains(Offset(offset))) {
             return true;
         }
-        if self.void.contains(&(partition, offset)) {
+        if self.is_void(partition, offset) {
             return true;
         }
         let record = self.records.get(&(partition, offset));
         record.is_some_and(|it| it.value.is_none() || self.latest[&(partition, it.key)] > offset)
+    }
+
+    /// Whether the offset belongs to a marker or an aborted record.
+    pub fn is_void(&self, partition: PartitionId, offset: u64) -> bool {
+        self.void.contains(&(partition, offset))
     }
 
     /// Whether a gap may replace this entry, which requires a later lane checkpoint to include the entry's effect on
@@ -172,8 +178,13 @@ impl Expired {
     }
 
     /// Records a committed local start offset, and returns the previous one.
-    pub fn move_local_start(&mut self, partition: PartitionId, start: Offset) -> Offset {
-        let known = self.local_starts.entry(partition).or_default();
+    pub fn move_local_start(
+        &mut self,
+        lane: LaneId,
+        partition: PartitionId,
+        start: Offset,
+    ) -> Offset {
+        let known = self.local_starts.entry((lane, partition)).or_default();
         std::mem::replace(known, start.max(*known))
     }
 
@@ -182,7 +193,9 @@ impl Expired {
     }
 
     pub fn is_evicted(&self, header: &EntryHeader) -> bool {
-        self.local_starts.get(&header.partition).is_some_and(|start| header.next_offset() <= *start)
+        self.local_starts
+            .get(&(header.lane, header.partition))
+            .is_some_and(|start| header.next_offset() <= *start)
     }
 
     /// Whether this entry may have been removed from the disks.
@@ -222,6 +235,7 @@ impl Expired {
         let start = self.log_start(header.partition);
         let mut offsets = header.base_offset.max(start).0..header.next_offset().0;
         self.state.is_purged(header.partition)
+            || self.state.is_former_lane(header.partition, header.lane)
             || offsets.all(|offset| self.may_be_compacted(header.partition, offset))
     }
 

@@ -31,6 +31,7 @@ pub mod logs;
 pub mod medium;
 pub mod memory;
 pub mod metadata;
+pub mod moves;
 pub mod neighbours;
 pub mod order;
 pub mod outcomes;
@@ -52,7 +53,7 @@ use commits::Commits;
 use corelog_log::format::write_group_header::WRITE_GROUP_HEADER_BYTES;
 use corelog_protocol::Durability;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
-use corelog_protocol::ids::{Epoch, LaneId, Offset, ProducerId};
+use corelog_protocol::ids::{Epoch, LaneId, Offset, PartitionId, ProducerId};
 use corelog_protocol::produce::ProduceAck;
 use corelog_replica::{Append, LaneMessage};
 use corrupt::CorruptEntries;
@@ -91,6 +92,8 @@ pub struct Checks {
     pub reserve: reserve::ReserveCheck,
     pub access: access::AccessCheck,
     pub erasure: placement::ErasureCheck,
+    /// When a shard last saw each partition's move sealed, or the end of that seal. That counts as a leader change.
+    pub sealed_at: BTreeMap<PartitionId, u64>,
     /// For each broker, the newest entry of each lane that it has acknowledged before its own disk had it.
     acked_from_memory: Vec<BTreeMap<u32, (u64, disks::Id)>>,
     acks: u64,
@@ -119,6 +122,7 @@ impl Checks {
             reserve: reserve::ReserveCheck::default(),
             access: access::AccessCheck::default(),
             erasure: placement::ErasureCheck::default(),
+            sealed_at: BTreeMap::new(),
             acked_from_memory: vec![BTreeMap::new(); brokers],
             acks: 0,
             served: 0,
@@ -222,6 +226,14 @@ impl Checks {
         }
         self.acks += 1;
         let placed = Placed { partition, base_offset: ack.base_offset, record_count, body_crc };
+        // A partition's new lane acknowledges the retry of a batch that its former lane has committed.
+        let is_former = |(lane, ..): &(u32, u64, disks::Id)| {
+            self.commits.expired.state().is_former_lane(partition, LaneId(*lane))
+        };
+        if self.find_committed(&placed).filter(is_former).is_some() {
+            counts.one("retries acknowledged after a move");
+            return Ok(());
+        }
         let Some((lane, lsn, id)) = self.disks.find(&placed, ack.epoch) else {
             let text =
                 format!("broker {broker}: {ack:?} left before its batch was durable anywhere");
@@ -241,6 +253,10 @@ impl Checks {
                 Err(Violation::new("I2", text))
             }
         }
+    }
+
+    fn find_committed(&self, placed: &Placed) -> Option<(u32, u64, disks::Id)> {
+        self.disks.find_all(placed).find(|(lane, lsn, id)| self.commits.has(*lane, *lsn, *id))
     }
 
     /// Called when a broker loses power. Returns whether it had acknowledged an entry that its disk has never fsynced.
@@ -297,13 +313,16 @@ impl Checks {
         self.served += 1;
         let find = || {
             let topic = self.commits.expired.state().topic(topic)?;
+            let (partition, assignment) = topic.partitions().nth(index as usize)?;
             let placed = Placed {
-                partition: topic.partitions().nth(index as usize)?.0,
+                partition,
                 base_offset: Offset(batch.base_offset),
                 record_count: batch.view.header().offsets,
                 body_crc: batch.view.stored_crc(),
             };
-            self.disks.find(&placed, Epoch(u64::try_from(batch.leader_epoch).ok()?))
+            let in_epoch = self.disks.find(&placed, Epoch(u64::try_from(batch.leader_epoch).ok()?));
+            // The batches of a moved partition are served with an epoch that no log has.
+            if assignment.epoch_base > 0 { self.find_committed(&placed) } else { in_epoch }
         };
         let name = format!("offset {} of {topic}/{index} served to Kafka", batch.base_offset);
         match find() {
@@ -390,6 +409,10 @@ impl Checks {
         counts.add("checked I7 acknowledged entries", self.epochs.acks_looked);
         counts.add("checked I7 epochs led", self.epochs.led());
         counts.add("checked I7 entries compared", self.disks.compared);
+        if let Some(moves) = &self.commits.moves {
+            counts.add("checked I39 copied batches", moves.copies_looked);
+            counts.add("checked I39 switches", moves.switches_looked);
+        }
         counts.add("checked I25 short steps", self.work.looked);
         counts.add("checked I12 requests answered", self.answers.looked);
         counts.add("checked I12 steps within memory", self.memory.looked);

@@ -1,4 +1,4 @@
-//! I32: a lane that was created for a pool has only that pool's topics, a pool's shard runs only that pool's lanes, and
+//! I32: a lane that was created for a pool has only that pool's topics and what an operator has moved there, a pool's shard runs only that pool's lanes, and
 //! no lane is open on two shards of a broker.
 
 use std::collections::BTreeSet;
@@ -11,7 +11,7 @@ use crate::trace::{Checked, Violation};
 
 /// A dead-letter topic may follow a pool's topic into its lane.
 pub fn check_partitions(state: &State) -> Checked {
-    for topic in state.topics().values() {
+    for topic in state.topics().values().filter(|topic| topic.other_lanes.is_empty()) {
         for lane in topic.assignments.iter().filter_map(|assignment| state.lane(assignment.lane)) {
             let mut pooled = state.topics().values().filter(|other| other.configs.pool().is_some());
             let is_exempt = topic.name.ends_with(".dead")

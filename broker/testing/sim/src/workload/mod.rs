@@ -14,6 +14,7 @@ mod hostile;
 mod intruder;
 pub mod kafka;
 mod login;
+mod mover;
 mod operator;
 mod producers;
 mod queues;
@@ -51,6 +52,8 @@ pub enum Role {
     Operator,
     /// Changes the replication factor, moves replicas between disks, and erases deleted topics.
     GrowthOperator,
+    /// Moves partitions to other lanes.
+    Mover,
     /// Attaches the bucket, and asks for restore points.
     BucketOperator,
     /// Starts and disrupts group members, and reads their offsets.
@@ -88,6 +91,7 @@ pub struct Workloads {
     pub hostile: hostile::Hostile,
     operator: operator::Operator,
     growth: growth::GrowthOperator,
+    movers: mover::Movers,
     pub groups: groups::Groups,
     queues: queues::Queues,
     kafka: kafka::Kafka,
@@ -151,6 +155,9 @@ impl Workloads {
         if plan.grows && plan.healing.is_none() {
             cx.add_client(Role::GrowthOperator, |_| {});
         }
+        if plan.has_moves {
+            self.movers.add_clients(cx);
+        }
         if plan.bucket.is_some() {
             cx.add_client(Role::BucketOperator, |_| {});
         }
@@ -198,6 +205,7 @@ impl Workloads {
             Role::Hostile => self.hostile.work(cx, client),
             Role::Operator => self.operator.work(cx, client),
             Role::GrowthOperator => self.growth.work(cx, client),
+            Role::Mover => self.movers.work(cx, client),
             Role::BucketOperator => bucket::work(cx, client),
             Role::Auditor => self.groups.auditor_work(cx, client),
             Role::Member => self.groups.member_work(cx, client),
@@ -232,6 +240,7 @@ impl Workloads {
             Role::Churn => self.churn.iter_mut().for_each(|churn| churn.on_answered(cx, &answer)),
             Role::Operator => self.operator.on_answered(cx, client, id, answer),
             Role::GrowthOperator => self.growth.on_answered(cx, client, answer),
+            Role::Mover => self.movers.on_answered(cx, client, id, answer),
             Role::BucketOperator => bucket::on_answered(cx, client),
             Role::Transactions => self.transactions.on_answered(cx, client, id, answer),
             Role::Worker => self.queues.on_answer_ended(cx, client, id, answer.is_ok()),
@@ -292,7 +301,8 @@ impl Workloads {
     /// Whether every workload has finished its work in the `waited` ns since the faults ended.
     pub fn have_recovered(&mut self, cx: &mut Cx, waited: u64) -> bool {
         // The Kafka clients are checked last, since they are closed once they have recovered.
-        self.groups.have_recovered(cx, waited)
+        self.movers.have_recovered(cx, waited)
+            && self.groups.have_recovered(cx, waited)
             && self.queues.have_recovered(cx, waited)
             && self.transactions.have_recovered(cx, waited)
             && self.kafka.have_recovered(cx, waited)

@@ -3,6 +3,7 @@
 
 use corelog_base::io::disk::OpId;
 use corelog_base::limits::BLOCK_BYTES;
+use corelog_controller::moves::{Move, Moves};
 use corelog_controller::raft::{PeerBody, PeerMessage, VoteKind};
 use corelog_log::format::journal::Table;
 use corelog_log::format::name;
@@ -36,6 +37,16 @@ pub fn moment_of_records(message: &PeerMessage) -> Option<Moment> {
         PeerBody::VoteReply { ballot: VoteKind::Vote, .. } => Some(Moment::Voted),
         PeerBody::AppendReply { .. } => Some(Moment::Recorded),
         _ => None,
+    }
+}
+
+/// The step between a shard's old and new view of the moves, if there is one.
+pub fn moment_of_moves(before: &Moves, after: &Moves) -> Option<Moment> {
+    let is_newly_sealed =
+        |running: &Move| running.is_sealed() && before.get(running.id) != Some(running);
+    match after.iter().any(is_newly_sealed) {
+        true => Some(Moment::Sealed),
+        false => (before != after).then_some(Moment::MoveStepped),
     }
 }
 

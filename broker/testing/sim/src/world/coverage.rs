@@ -361,6 +361,16 @@ pub const POOLS: &[&str] = &[
     "checked I32 lanes given to pools",
 ];
 
+/// Counters that runs with moves of partitions must reach.
+pub const MOVES: &[&str] = &[
+    "moves completed",
+    "moves canceled",
+    "movers killed",
+    "power cuts at a moment",
+    "checked I39 copied batches",
+    "checked I39 switches",
+];
+
 /// Counters that runs with seeking consumers must reach.
 pub const SEEKS: &[&str] =
     &["seeks backward", "seeks forward", "seeks to the beginning", "partitions paused"];

@@ -10,6 +10,7 @@ use corelog_base::io::time::{Monotonic, Nanos, Now, Wall};
 use corelog_base::limits::RECEIVE_BYTES;
 use corelog_controller::Placement;
 use corelog_controller::balance::BalanceConfig;
+use corelog_controller::moves::Moves;
 use corelog_protocol::ids::{BrokerId, ClusterId, Incarnation, ShardId};
 use corelog_protocol::pool::Pool;
 use corelog_shard::effect::Effects;
@@ -46,6 +47,8 @@ pub struct ShardSim {
     pub version_seen: u64,
     /// The placement of each lane on this broker, in that version.
     pub placements: Vec<Option<Placement>>,
+    /// The moves of partitions in the shard's last view.
+    pub moves: Moves,
 }
 
 pub struct Process {
@@ -324,6 +327,7 @@ impl World {
             is_stopped: false,
             version_seen: 0,
             placements: Vec::new(),
+            moves: Moves::default(),
         }
     }
 

@@ -252,6 +252,7 @@ impl World {
         if self.plan.theme == Theme::Medium {
             self.checks.disks.remember_records();
         }
+        self.checks.commits.moves = self.plan.has_moves.then(Default::default);
         self.checks.deliveries.limits_pauses = self.plan.theme == Theme::Silence;
         self.checks.access.set_wall_start((!self.plan.has_clock_jumps()).then_some(WALL_START_MS));
         self.with_workloads(Workloads::start);

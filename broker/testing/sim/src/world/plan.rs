@@ -95,6 +95,10 @@ pub enum Moment {
     Copying,
     /// Not a message: a broker removes one of a lane's files.
     Freeing,
+    /// Not a message: a shard learns that a move of partitions has been sealed.
+    Sealed,
+    /// Not a message: a shard learns of any other step of such a move.
+    MoveStepped,
 }
 
 /// The brokers that lose power after such a message.
@@ -293,6 +297,8 @@ impl FaultKind {
                 Moment::Placed => "fault power cut at a new placement",
                 Moment::Copying => "fault power cut in a move to another disk",
                 Moment::Freeing => "fault power cut at the removal of a file",
+                Moment::Sealed => "fault power cut at a seal",
+                Moment::MoveStepped => "fault power cut at a step of a move",
             },
             Self::Corrupt { .. } => "fault rot",
             Self::CorruptEverywhere => "fault rot on all disks",
@@ -434,6 +440,8 @@ pub struct Plan {
     pub has_deadlines: bool,
     /// An additional producer hides forged log structures in its records.
     pub has_forger: bool,
+    /// Operators move partitions to other lanes.
+    pub has_moves: bool,
     /// Each broker startup draws pools of reserved cores.
     pub has_pools: bool,
     /// Transactional producers of all kinds run alongside the other clients.
@@ -463,7 +471,7 @@ pub fn rack_name(rack: u64) -> String {
 }
 
 /// Fault-free time at the start of a run, in which the cluster forms.
-pub(super) const QUIET_START: u64 = 1_500 * MILLIS;
+pub const QUIET_START: u64 = 1_500 * MILLIS;
 
 /// Number of connections that each hold most of a large frame. Together they exceed a shard's memory.
 const CROWD: u32 = 200;
@@ -679,6 +687,7 @@ impl Plan {
             is_secured: false,
             has_deadlines: false,
             has_forger: false,
+            has_moves: false,
             has_pools: false,
             has_transactions: false,
             bucket: None,
@@ -771,6 +780,7 @@ impl Plan {
             is_secured: false,
             has_deadlines: false,
             has_forger: false,
+            has_moves: false,
             has_pools: false,
             has_transactions: false,
             bucket: None,

@@ -10,7 +10,7 @@ use corelog_log::PartitionBounds;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::batch::BatchView;
 use corelog_protocol::entry::{Entries, EntryHeader};
-use corelog_protocol::ids::{Offset, PartitionId};
+use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{CleanupPolicy, Fetch, FetchPartition, FetchReply, is_state_topic};
 use corelog_remote_log::inspection::find_defects;
 use corelog_remote_log::point;
@@ -87,7 +87,7 @@ impl World {
 
         let (known, ends) = self.store.points.attempts.entry(broker).or_default();
         if std::mem::replace(known, count) != count {
-            ends.clone_from(self.checks.commits.offsets());
+            *ends = self.checks.commits.offsets();
         }
     }
 
@@ -255,8 +255,9 @@ impl World {
 
         let policy = topic.settings.cleanup.policy;
         let mut restored = found.batches.range(..end).map(|(_, header)| header).peekable();
+        let lane = topic.assignment(partition).ok_or("the topic lacks its partition")?.lane;
         for header in
-            commits.bucket.batches_of(partition).take_while(|header| header.base_offset < end)
+            commits.bucket.batches_of(lane, partition).take_while(|header| header.base_offset < end)
         {
             // Compacted partitions are compared by key, below. In the others, only aborted records and finished jobs
             // may be missing.
@@ -352,11 +353,11 @@ fn read(
             {
                 continue;
             }
+            // A move removes the producer from the batches of a committed transaction.
+            let is_tagged = flags.is_transactional() || producer == ProducerId::NONE;
             for record in batch.records().map_while(Result::ok) {
                 found.offsets.insert(base.0 + u64::from(record.offset_delta));
-                found
-                    .tags
-                    .extend(record.value.filter(|_| flags.is_transactional()).and_then(Tag::of));
+                found.tags.extend(record.value.filter(|_| is_tagged).and_then(Tag::of));
             }
         }
     }

@@ -65,8 +65,9 @@ pub fn seeds_until_caught(
         let plan = if Bug::OUTCOMES.contains(&bug) { plan.with_deadlines() } else { plan };
         let plan = if Bug::POOLS.contains(&bug) { plan.with_pools() } else { plan };
         let plan = if Bug::FORGER.contains(&bug) { plan.with_forger() } else { plan };
-        let is_transactional =
-            Bug::TRANSACTIONS.contains(&bug) || bug == Bug::RetryForgetsLostAnswer;
+        let plan = if Bug::MOVES.contains(&bug) { plan.with_moves() } else { plan };
+        let is_transactional = Bug::TRANSACTIONS.contains(&bug)
+            || matches!(bug, Bug::RetryForgetsLostAnswer | Bug::AbortedRecordsMoved);
         let plan = if is_transactional { plan.with_transactions() } else { plan };
         let is_shared = Bug::SHARE_GROUPS.contains(&bug);
         let plan = if is_shared { plan.with_queues().with_kafka() } else { plan };

@@ -9,6 +9,7 @@ use corelog_shard::Shard;
 use corelog_shard::effect::Effect;
 use corelog_shard::event::Event;
 
+use super::aim::moment_of_moves;
 use super::lost_files::FileLoss;
 use super::machine::Process;
 use super::streams::{Owner, Reading};
@@ -110,11 +111,18 @@ impl World {
     /// Called when a shard has a new view of the metadata.
     fn on_view(&mut self, broker: usize, shard: usize) {
         let Some(sim) = self.machines[broker].shard(shard) else { return };
-        let state = sim.shard.view().state();
+        let state = &sim.shard.view().state().clone();
         let Checks { metadata, commits, disks, .. } = &mut self.checks;
         let checked = metadata.on_view(broker, state);
         let checked = checked.and_then(|()| commits.on_view(state, disks));
+        let views = [&sim.moves, state.moves()].into_iter().flat_map(|moves| moves.started());
+        let sealed =
+            views.filter(|started| started.is_sealed()).flat_map(|sealed| &sealed.route.partitions);
+        self.checks.sealed_at.extend(sealed.map(|partition| (*partition, self.now)));
+        let moment =
+            moment_of_moves(&std::mem::replace(&mut sim.moves, state.moves().clone()), &sim.moves);
         self.check(checked);
+        self.aim(moment, broker, broker);
         self.upset_first_copy(broker);
         if self.plan.has_pools {
             self.watch_pools(broker, shard);

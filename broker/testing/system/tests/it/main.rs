@@ -7,6 +7,7 @@ mod backends;
 mod bucket;
 mod faults;
 mod growth;
+mod moves;
 mod neighbours;
 mod ports;
 mod queues;

@@ -175,6 +175,8 @@ pub struct Lane {
     /// The latest append time of an entry, in ms since the Unix epoch.
     pub append_time: i64,
     pub log_starts: BTreeMap<PartitionId, Offset>,
+    /// The offset after each partition's last batch.
+    pub ends: BTreeMap<PartitionId, Offset>,
     /// In the segments still to be read, entries from this LSN on are truncated.
     superseded_from: Lsn,
     /// Every entry below this LSN was durable.
@@ -256,7 +258,12 @@ impl Lane {
             let start = self.log_starts.get(&batch.partition).copied().unwrap_or_default();
             let (usage, bytes) =
                 (self.partitions.entry(batch.partition).or_default(), batch.entry_bytes() as u64);
-            if batch.next_offset() <= start || metadata.is_purged(batch.partition) {
+            let end = self.ends.entry(batch.partition).or_default();
+            *end = batch.next_offset().max(*end);
+            let arriving = metadata.moves().started_for(batch.partition);
+            let is_copy = metadata.is_former_lane(batch.partition, batch.lane)
+                || arriving.is_some_and(|it| it.route.target == batch.lane);
+            if batch.next_offset() <= start || metadata.is_purged(batch.partition) || is_copy {
                 usage.dead_bytes += bytes;
             } else {
                 usage.records += u64::from(records).min(batch.next_offset().0 - start.0);

@@ -61,6 +61,7 @@ pub(crate) struct FoundLane {
     pub is_damaged: bool,
     has_lost_journal: bool,
     log_starts: BTreeMap<PartitionId, Offset>,
+    ends: BTreeMap<PartitionId, Offset>,
 }
 
 impl Inspection {
@@ -162,6 +163,7 @@ impl Inspection {
                 is_damaged: has_lost_journal || lane.segments.iter().any(Segment::is_damaged),
                 has_lost_journal,
                 log_starts: lane.log_starts,
+                ends: lane.ends,
             };
             inspection.segments.extend(lane.segments);
             inspection.lanes.insert(id, found);
@@ -196,6 +198,23 @@ impl Inspection {
     /// An upper bound on the partition ids in all lanes.
     pub(crate) fn partition_end(&self) -> PartitionId {
         self.last_partition.map_or(PartitionId(0), |last| PartitionId(last.0 + 1))
+    }
+
+    /// For each partition in each lane, the number of offsets that it and the state of its queues have used.
+    /// Both only grow, and one copy is a prefix of the other, so the copy with the higher sum is the newer one.
+    pub(crate) fn partition_lengths(&self) -> BTreeMap<(LaneId, PartitionId), u64> {
+        let mut lengths = BTreeMap::new();
+        for (&lane, found) in &self.lanes {
+            let mut ends = found.log_starts.clone();
+            for (&partition, &end) in &found.ends {
+                let known = ends.entry(partition).or_default();
+                *known = end.max(*known);
+            }
+            for (partition, end) in ends {
+                *lengths.entry((lane, partition.without_queue_state())).or_default() += end.0;
+            }
+        }
+        lengths
     }
 
     /// The files of this lane's replica, if the directories have them.

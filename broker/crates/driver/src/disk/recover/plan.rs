@@ -5,14 +5,16 @@
 //! only if no intact log exists.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::fmt;
 
 use corelog_base::io::time::Wall;
+use corelog_controller::moves::Route;
 use corelog_controller::{BrokerRecord, LaneReplica, State};
 use corelog_protocol::ids::{BrokerId, ClusterId, LaneId, PartitionId};
 use corelog_restore::NewestPoint;
 
-use super::survey::{LaneCopy, Survey};
+use super::survey::{LaneCopy, PartitionCopy, Survey};
 use crate::config::ConfigError;
 
 /// The most partitions that the report lists per lane.
@@ -29,6 +31,8 @@ pub(super) struct Plan {
     /// The first partition id that is unknown to the metadata of all survivors. The lanes may still contain partitions
     /// with this id or higher.
     known_partition_end: PartitionId,
+    /// The partitions whose longest copy is in another lane than the old metadata says.
+    moved: Vec<PartitionCopy>,
 }
 
 /// The placement of one lane.
@@ -78,7 +82,19 @@ impl Plan {
         let partition_end = partition_end.unwrap_or(old.next_partition());
         let known_partition_end = old.next_partition();
         metadata.give_up_partitions_below(partition_end);
-        Ok(Self { surveys, choices, metadata, known_partition_end })
+
+        let moved = moved_partitions(&surveys, &choices, old);
+        for &PartitionCopy { partition, lane: target, .. } in &moved {
+            let Some(source) = old.topic_of(partition).and_then(|it| it.assignment(partition))
+            else {
+                continue;
+            };
+            let copy =
+                choices.iter().find(|choice| choice.lane == source.lane).and_then(|it| it.copy);
+            let route = Route { source: source.lane, target, partitions: vec![partition] };
+            metadata.switch_lanes(&route, copy.map(|copy| copy.position.epoch).unwrap_or_default());
+        }
+        Ok(Self { surveys, choices, metadata, known_partition_end, moved })
     }
 
     pub fn cluster(&self) -> ClusterId {
@@ -194,6 +210,30 @@ impl Plan {
     }
 }
 
+/// Finds the partitions whose copy in the target lane of a move is at least as long as the one in their assigned lane.
+/// The survivors' metadata may be older than the switch, and the target would then drop records that clients have written to it since.
+fn moved_partitions(surveys: &[Survey], choices: &[Choice], old: &State) -> Vec<PartitionCopy> {
+    let assigned_lane = |id| Some(old.topic_of(id)?.assignment(id)?.lane);
+    let mut longest: BTreeMap<PartitionId, PartitionCopy> = BTreeMap::new();
+    for (number, survey) in (1..).zip(surveys) {
+        let is_kept = |copy: &&PartitionCopy| {
+            let choice = (copy.lane.0 as usize).checked_sub(1).and_then(|at| choices.get(at));
+            choice.is_some_and(|choice| choice.replica.broker.0 == number)
+                && !old.is_former_lane(copy.partition, copy.lane)
+        };
+        for copy in survey.partitions.iter().filter(is_kept) {
+            // If the copies are equal, the source may already have begun to delete its own.
+            let rank =
+                |it: &PartitionCopy| (it.length, assigned_lane(it.partition) != Some(it.lane));
+            let known = longest.entry(copy.partition).or_insert(*copy);
+            *known = std::cmp::max_by_key(*known, *copy, rank);
+        }
+    }
+    let has_moved =
+        |copy: &PartitionCopy| assigned_lane(copy.partition).is_some_and(|it| it != copy.lane);
+    longest.into_values().filter(has_moved).collect()
+}
+
 /// Chooses the survivor for a lane, breaking ties in favor of the one with the fewest lanes so far. Returns `None` if
 /// there are no survivors.
 fn choose(surveys: &[Survey], lane: LaneId, earlier: &[Choice]) -> Option<Choice> {
@@ -222,6 +262,14 @@ impl fmt::Display for Plan {
                 f,
                 "Groups whose offsets were in such a lane are rewound, and transactions lose their records in it."
             )?,
+        }
+        for PartitionCopy { partition, lane, .. } in &self.moved {
+            let Some(topic) = self.metadata.topic_of(*partition) else { continue };
+            let (name, number) = (&topic.name, topic.index_of(*partition).unwrap_or(0));
+            writeln!(
+                f,
+                "{name}/{number} was being moved. It keeps its longest copy, which is in lane {lane}."
+            )?;
         }
         if self.metadata.next_partition() > self.known_partition_end {
             writeln!(
@@ -272,6 +320,7 @@ mod tests {
             partition_end: PartitionId(0),
             append_time: Wall(0),
             lanes: logs.iter().map(copy).collect(),
+            partitions: Vec::new(),
         }
     }
 
@@ -310,6 +359,26 @@ mod tests {
         let plan = Plan::new(surveys).unwrap();
         assert_eq!(leaders(&plan), [2, 1, 1, 2]);
         assert!(plan.to_string().contains("Lane 1 has newer records on broker 1"), "{plan}");
+    }
+
+    #[test]
+    fn partition_keeps_its_longer_copy_even_if_the_metadata_is_older_than_its_move() {
+        let lane_with_target_length = |length| {
+            let mut survey = survey(1, &[(1, 1, 5), (2, 1, 5)]);
+            let settings = corelog_controller::TopicSettings::unlimited(1);
+            survey.metadata.apply(&survey.metadata.topic_create("orders", settings).unwrap());
+            let copy = |lane, length| PartitionCopy {
+                partition: PartitionId(1),
+                lane: LaneId(lane),
+                length,
+            };
+            survey.partitions = vec![copy(1, 100), copy(2, length)];
+
+            let plan = Plan::new(vec![survey]).unwrap();
+            assert_eq!(State::from_image(&plan.metadata().image()).as_ref(), Ok(plan.metadata()));
+            plan.metadata().topic("orders").unwrap().assignments[0].lane.0
+        };
+        assert_eq!([99, 100, 130].map(lane_with_target_length), [1, 2, 2]);
     }
 
     #[test]

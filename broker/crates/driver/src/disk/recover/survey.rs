@@ -13,7 +13,7 @@ use corelog_protocol::ids::{BrokerId, Incarnation, LaneId, PartitionId, Position
 use super::write_durably;
 use crate::process::start_error::StartError;
 
-const FORMAT: u8 = 2;
+const FORMAT: u8 = 3;
 
 /// One survivor's metadata, together with the positions at which its logs end.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -34,6 +34,8 @@ pub struct Survey {
     /// When the survivor last appended to any lane.
     pub(super) append_time: Wall,
     pub(super) lanes: Vec<LaneCopy>,
+    /// The partitions in those lanes. A partition that is being moved has a copy in two lanes.
+    pub(super) partitions: Vec<PartitionCopy>,
 }
 
 /// A survivor's files for one lane.
@@ -48,6 +50,15 @@ pub(super) struct LaneCopy {
     pub is_damaged: bool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct PartitionCopy {
+    pub partition: PartitionId,
+    pub lane: LaneId,
+    /// The number of offsets that the partition and the state of its queues have used in this lane.
+    pub length: u64,
+}
+
+fields!(PartitionCopy { partition, lane, length });
 fields!(LaneCopy { lane, directory, position, is_complete, is_damaged });
 
 impl Survey {
@@ -90,6 +101,7 @@ impl Survey {
         writer.put(&self.partition_end);
         writer.put(&self.append_time);
         writer.put(&self.lanes);
+        writer.put(&self.partitions);
         writer.finish()
     }
 
@@ -108,6 +120,7 @@ impl Survey {
             partition_end: reader.get()?,
             append_time: reader.get()?,
             lanes: reader.get()?,
+            partitions: reader.get()?,
         };
         reader.finish()?;
         Ok(survey)

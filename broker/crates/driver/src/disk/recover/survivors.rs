@@ -7,7 +7,7 @@ use corelog_base::io::disk::DirectoryId;
 use corelog_controller::LaneRecord;
 use corelog_protocol::ids::{BrokerId, Position};
 
-use super::survey::{LaneCopy, Survey};
+use super::survey::{LaneCopy, PartitionCopy, Survey};
 use super::{SURVEY_FILE, is_pending};
 use crate::broker::random_u128;
 use crate::config::ConfigError;
@@ -213,6 +213,7 @@ fn survey_of(identity: &Identity, inspection: &Inspection) -> Survey {
         })
     };
 
+    let lengths = inspection.partition_lengths().into_iter();
     let disks = (0..identity.directory_count).filter(|disk| identity.in_use.contains(*disk));
     Survey {
         nonce: random_u128(),
@@ -225,6 +226,9 @@ fn survey_of(identity: &Identity, inspection: &Inspection) -> Survey {
         partition_end: inspection.partition_end(),
         append_time: inspection.append_time,
         lanes: inspection.metadata().lanes().iter().filter_map(copy_of).collect(),
+        partitions: lengths
+            .map(|((lane, partition), length)| PartitionCopy { partition, lane, length })
+            .collect(),
     }
 }
 

@@ -9,9 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_api::{Refusal, Reply, Request};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::limits::{FETCH_WAIT_MS_MAX, RETRY_AFTER_MS};
+use corelog_controller::LaneAssignment;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Operation;
-use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::ids::{Epoch, PartitionId};
 use corelog_protocol::message::{
     GROUP_NAME_BYTES_MAX, MEMBER_PARTITIONS_MAX, QUEUE_RECORDS_MAX, QueueAck, QueueFetch,
     QueueFetchReply, QueueRecord, QueueReply, QueueRequest, QueueWatch,
@@ -67,7 +68,7 @@ struct SessionRequest<'a> {
     /// Whether the request closes the session, which releases its leases in all partitions.
     is_closing: bool,
     /// The client's names for the existing partitions that it fetches or acknowledges.
-    names: BTreeMap<PartitionId, (TopicPartition, LaneId)>,
+    names: BTreeMap<PartitionId, (TopicPartition, LaneAssignment)>,
     /// The partitions from which this request may still lease.
     leasable: BTreeSet<PartitionId>,
     /// Unsent acknowledgments, split into parts that each fit in one fetch.
@@ -81,7 +82,7 @@ struct SessionRequest<'a> {
 /// One partition's part of a response.
 #[derive(Default)]
 struct PartitionResponse {
-    lane: Option<LaneId>,
+    assignment: Option<LaneAssignment>,
     failure: Option<GroupFailure>,
     ack_failure: Option<GroupFailure>,
     records: Vec<QueueRecord>,
@@ -247,7 +248,7 @@ impl<'a> SessionRequest<'a> {
         let partition = partition.map_err(|error| {
             GroupFailure::new(error, "the partition is unknown to this broker, or forbidden")
         })?;
-        self.names.insert(partition.id, (name, partition.lane));
+        self.names.insert(partition.id, (name, partition.assignment));
         Ok(partition.id)
     }
 
@@ -297,7 +298,10 @@ impl<'a> SessionRequest<'a> {
         }
         let view = self.broker.view();
         let epoch_of = |partition: &PartitionId| {
-            Some((*partition, view.last_epoch_led_elsewhere(self.names.get(partition)?.1)))
+            // A move to another lane counts as a change of leader.
+            let LaneAssignment { lane, epoch_base } = self.names.get(partition)?.1;
+            let epoch = view.last_epoch_led_elsewhere(lane).0 + u64::from(epoch_base);
+            Some((*partition, Epoch(epoch)))
         };
         self.session.lock().use_partitions(self.leasable.iter().filter_map(epoch_of), view.state());
     }
@@ -468,12 +472,12 @@ impl<'a> SessionRequest<'a> {
         let has_records = result.as_ref().is_ok_and(|reply| !reply.records.is_empty());
         let has_failed = result.is_err() && was_leasable;
 
-        let Some(&(name, lane)) = self.names.get(&fetch.partition) else { return };
+        let Some(&(name, assignment)) = self.names.get(&fetch.partition) else { return };
         if !has_records && !has_failed && fetch.acks.is_empty() {
             return;
         }
         let answer = self.answers.entry(name).or_default();
-        answer.lane = Some(lane);
+        answer.assignment = Some(assignment);
         match result {
             Ok(QueueFetchReply { refused, mut records, .. }) => {
                 answer.ack_failure =
@@ -517,8 +521,8 @@ impl<'a> SessionRequest<'a> {
             let (acknowledge_error_code, acknowledge_error_message) = error_of(answer.ack_failure);
             let error =
                 if error_code == KafkaError::NONE { acknowledge_error_code } else { error_code };
-            let leader = answer.lane.map(|lane| {
-                name_leader(self.broker, &view, lane, error, &mut response.node_endpoints)
+            let leader = answer.assignment.map(|assignment| {
+                name_leader(self.broker, &view, assignment, error, &mut response.node_endpoints)
             });
             let partition = ShareFetchResponsePartition {
                 partition_index: name.index,

@@ -148,7 +148,7 @@ async fn describe_topic(
             ..Default::default()
         };
         let result = find_partition(topic, partition_index).and_then(|partition| {
-            answer.leader_epoch = view.kafka_leader_epoch(partition.lane).max(0);
+            answer.leader_epoch = view.kafka_leader_epoch(partition.assignment).max(0);
             let status = statuses.next().unwrap_or(Err(WRONG_REPLY)).map_err(partition_failure)?;
             Ok((partition.id, status))
         });

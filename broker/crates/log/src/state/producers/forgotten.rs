@@ -67,6 +67,33 @@ impl Forgotten {
         }
     }
 
+    /// Adds what another lane has forgotten. `own_time` converts its times to this table's clock.
+    pub fn merge(
+        &mut self,
+        other: &ProducersImage,
+        own_time: impl Fn(i64) -> i64,
+        idle_ms_max: i64,
+    ) {
+        self.lost_time = self.lost_time.max(other.lost_time.map(&own_time));
+        for set in &other.forgotten {
+            for &[first, last] in &set.ranges {
+                self.on_evicted(
+                    ProducerId(first),
+                    &Account::Unknown,
+                    own_time(set.last_time),
+                    idle_ms_max,
+                );
+                let Some(ForgottenImage { ranges, .. }) = self.sets.last_mut() else { continue };
+
+                // Some range now contains `first`. Extend that range over all those that begin up to `last`.
+                let at = ranges.partition_point(|[_, end]| *end < first);
+                let beyond = ranges.partition_point(|[start, _]| *start <= last);
+                ranges[at][1] = last.max(ranges[beyond - 1][1]);
+                ranges.drain(at + 1..beyond);
+            }
+        }
+    }
+
     pub fn on_lost(&mut self, time: i64) {
         self.lost_time = self.lost_time.max(Some(time));
     }

@@ -29,6 +29,7 @@
 mod by_age;
 mod fence;
 mod forgotten;
+mod handover;
 mod ownership;
 mod slots;
 
@@ -353,6 +354,9 @@ impl Producers {
             Some(TransactionEntry::Fence { partition, producer }) => {
                 self.on_fence(header, partition, producer, transactions)
             }
+            Some(TransactionEntry::Handover(handover)) => {
+                self.on_handover(header, &handover, transactions)
+            }
             _ => {}
         }
     }
@@ -529,12 +533,18 @@ impl Producers {
 
     /// The state for a checkpoint.
     pub fn image(&self) -> ProducersImage {
-        let pairs = self.by_age.oldest_first().map(|at| &self.slots[at].pair);
-        let mut image = ProducersImage::of(pairs);
+        self.image_of(|_| true)
+    }
+
+    /// Like [`Self::image`], with only the producer entries of some partitions.
+    pub(crate) fn image_of(&self, is_wanted: impl Fn(PartitionId) -> bool) -> ProducersImage {
+        let slots =
+            self.by_age.oldest_first().filter(|at| is_wanted(self.slots[*at].pair.partition));
+        let mut image = ProducersImage::of(slots.clone().map(|at| &self.slots[at].pair));
         image.count_max = self.count_max as u32;
         (image.forgotten, image.lost_time) = self.forgotten.export(self.skipped_ms());
         image.owners = ProducerOwners {
-            pairs: OwnerList::of(self.by_age.oldest_first().map(|at| self.by_age.owner(at))),
+            pairs: OwnerList::of(slots.map(|at| self.by_age.owner(at))),
             announced: self.announced.clone(),
             evicted: self.forgotten.owners().to_vec(),
         };

@@ -21,6 +21,9 @@ use crate::state::owners::Owners;
 const COUNT_MAX: usize = 8_192;
 /// A tenant with fewer outcomes than this does not have to evict one of its own outcomes when the table is full.
 const SMALL_COUNT: usize = COUNT_MAX / 64;
+/// Number of outcomes that travel with a moving partition. More would push out the target lane's own recent outcomes.
+const MOVED_MAX: usize = COUNT_MAX / 8;
+
 /// Number of ownerless outcomes that are evicted at a time. All replicas must evict the same ones.
 const UNOWNED_EVICTED: usize = COUNT_MAX / 8;
 
@@ -44,6 +47,27 @@ impl AtomicOutcomes {
 
     pub fn image(&self) -> Vec<(ProducerId, AtomicOutcome)> {
         self.by_producer.iter().map(|((producer, _), latest)| (*producer, latest.clone())).collect()
+    }
+
+    pub fn writers(&self) -> impl Iterator<Item = (ProducerId, &Account)> {
+        self.by_producer.keys().map(|(producer, owner)| (*producer, owner))
+    }
+
+    /// The outcomes that travel with a moving partition, oldest first.
+    pub fn recent(&self) -> Vec<(ProducerId, AtomicOutcome)> {
+        let mut outcomes = self.image();
+        outcomes.sort_by_key(|(_, latest)| latest.ordinal);
+        outcomes.split_off(outcomes.len().saturating_sub(MOVED_MAX))
+    }
+
+    /// Adds the [`Self::recent`] outcomes of another lane, unless this lane knows a later write of their producer.
+    pub fn merge(&mut self, outcomes: &[(ProducerId, AtomicOutcome)]) {
+        for (producer, AtomicOutcome { number, outcome, owner, .. }) in outcomes {
+            if self.latest(*producer, owner).is_none_or(|known| known.number < *number) {
+                let owner = if self.owners.can_name(owner) { owner } else { &Account::Unknown };
+                self.record(*producer, *number, *outcome, owner);
+            }
+        }
     }
 
     pub fn len(&self) -> usize {

@@ -57,9 +57,12 @@ impl Transactions {
         // An eviction matters only if the outcome table has been full and this producer may have committed a write. A
         // committed write leaves a producer entry. So if the producer has no such entry, and no entry can have been
         // forgotten, the producer has never committed a write. The lookup in the producer table requires a partition.
+        let may_have_committed =
+            partition.is_none() || producers.may_have_forgotten(producer, sender);
+        // A producer entry without an outcome proves an eviction, even in a table that was never full: the partition may
+        // have moved here from another lane.
         let may_be_evicted = sent_before
-            && self.atomic_outcomes.may_have_evicted()
-            && (is_known || partition.is_none() || producers.may_have_forgotten(producer, sender));
+            && (is_known || self.atomic_outcomes.may_have_evicted() && may_have_committed);
 
         match self.atomic_outcomes.latest(producer, sender) {
             Some(latest) if latest.number > number => AtomicRetry::Superseded,

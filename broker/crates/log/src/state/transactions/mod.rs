@@ -39,7 +39,7 @@ use super::partitions::{Partition, Partitions};
 use super::producers::Producers;
 use crate::format::owners::OWNERS_FIXED_BYTES;
 use crate::format::transactions::{
-    ITEM_BYTES, LaneTransaction, StoredRange, TransactionEntry, TransactionNumber,
+    AtomicOutcome, ITEM_BYTES, LaneTransaction, StoredRange, TransactionEntry, TransactionNumber,
     TransactionsImage,
 };
 use crate::step::LogConfig;
@@ -124,6 +124,15 @@ impl Transactions {
         };
         let next = self.aborted.range(from..).next().filter(|next| next.partition == partition)?;
         Some(next.range()).filter(|range| range.contains(producer, offset))
+    }
+
+    /// The producers whose latest atomic write is remembered, each with its owner.
+    pub fn atomic_writers(&self) -> impl Iterator<Item = (ProducerId, &Account)> {
+        self.atomic_outcomes.writers()
+    }
+
+    pub(crate) fn recent_atomic_outcomes(&self) -> Vec<(ProducerId, AtomicOutcome)> {
+        self.atomic_outcomes.recent()
     }
 
     pub fn has_aborted(&self, partition: PartitionId) -> bool {
@@ -300,6 +309,10 @@ impl Transactions {
                 }
             }
             TransactionEntry::Done { producer } => self.finish(producer),
+            TransactionEntry::Handover(handover) => {
+                let image = handover.decode_image().unwrap_or_default();
+                self.atomic_outcomes.merge(&image.transactions.atomic_outcomes);
+            }
             TransactionEntry::Owner(_) | TransactionEntry::Fence { .. } => {}
         }
     }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Nanos, Wall};
+use corelog_controller::State;
 use corelog_controller::bucket::{BucketChange, StoredPoint, Successor};
 use corelog_protocol::backoff::Backoff;
 use corelog_protocol::ids::LaneId;
@@ -96,9 +97,9 @@ struct Cut {
     void: Option<LaneId>,
     send_at: Monotonic,
     deadline: Monotonic,
-    /// The time and the metadata version, both recorded before any lane took its cut.
+    /// The time and the metadata, both recorded before any lane took its cut.
     time: Wall,
-    version: u64,
+    metadata: State,
 }
 
 impl Points {
@@ -292,7 +293,7 @@ impl Cut {
 
     fn begin_step(&mut self, run: &Run<'_, '_>, step: Option<CutStep>) {
         if step == Some(CutStep::Take) {
-            (self.time, self.version) = (run.cx.now.wall, run.state.version());
+            (self.time, self.metadata) = (run.cx.now.wall, run.state.clone());
         }
         let time_max = match step {
             Some(CutStep::Prepare) => PREPARE_TIME_MAX,
@@ -360,6 +361,10 @@ impl Cut {
         if self.lanes != data_lanes(run) {
             return Err("lanes were added during the cut".into());
         }
+        // The target lane may have taken its cut before it had the partition's last records.
+        if run.state.has_moved_since(&self.metadata) {
+            return Err("a partition has moved to another lane during the cut".into());
+        }
 
         let point = RestorePoint {
             id: PointId { generation: run.record.generation, number },
@@ -367,8 +372,10 @@ impl Cut {
             lanes: self.stored.values().copied().collect(),
             metadata: run.state.image().into(),
         };
-        let (stored, bucket) =
-            (StoredPoint { number, time: self.time, version: self.version }, run.bucket());
+        let (stored, bucket) = (
+            StoredPoint { number, time: self.time, version: self.metadata.version() },
+            run.bucket(),
+        );
         Ok(Stage::Storing(stored, Job::new(async move { point.create(&bucket).await })))
     }
 }

@@ -272,6 +272,11 @@ impl FetchHandler<'_> {
             return Some(ReadPlan::Skip(Err(code_for(job.read_role, ErrorCode::UnknownPartition))));
         };
         local.set_log_index(log_index);
+        if wanted.offset > bounds.high_watermark
+            && self.lanes[lane].is_closed_for_move(cx.view, wanted.partition)
+        {
+            return Some(ReadPlan::Skip(Err(ErrorCode::NotLeader)));
+        }
 
         // A consumer that has waited inside an offset jump has missed no record when that jump expires.
         if wanted.offset < bounds.log_start {
@@ -604,7 +609,7 @@ impl FetchHandler<'_> {
             return None;
         };
 
-        job.waiting = FetchWait::No;
+        let waited = std::mem::replace(&mut job.waiting, FetchWait::No);
         // A client that reads from the disk is behind, so it gets this data now instead of waiting for new records.
         job.is_forced |= matches!(read, Read::Ready { bytes: 1.. });
         job.end_reservation(cx);
@@ -619,7 +624,9 @@ impl FetchHandler<'_> {
         let serves = |lane: &LaneIndex| {
             job.read_role == ReadRole::Leader || self.lanes[*lane].read_role(true, now).is_ok()
         };
-        let lane = lane.filter(serves);
+        let has_moved =
+            |lane: &LaneIndex| matches!(waited, FetchWait::Disk(read, _) if read != *lane);
+        let lane = lane.filter(serves).filter(|lane| !has_moved(lane));
         let bounds = lane.and_then(|lane| self.lanes[lane].log().partition(partition));
         match bounds {
             Some(bounds) if !matches!(read, Read::Busy | Read::Waiting(_)) => {
@@ -629,12 +636,15 @@ impl FetchHandler<'_> {
                 }
             }
             _ => {
-                // The partition was deleted meanwhile, or this replica stopped serving reads.
+                // The partition was deleted or moved meanwhile, or this replica stopped serving reads.
                 let job = self.fetches.jobs.get_mut(id).expect("looked up above");
                 for piece in job.pieces.drain(before..) {
                     cx.memory.release(piece.slot);
                 }
-                let code = code_for(job.read_role, ErrorCode::UnknownPartition);
+                let code = match cx.view.state().topic_of(partition) {
+                    Some(_) => ErrorCode::NotLeader,
+                    None => code_for(job.read_role, ErrorCode::UnknownPartition),
+                };
                 self.add_result(id, partition, Err(code), 0, None);
             }
         }

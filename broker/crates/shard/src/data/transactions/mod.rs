@@ -34,6 +34,7 @@ use corelog_protocol::ids::{Epoch, LaneId, Lsn, Offset, PartitionId, ProducerId}
 use ending::Decision;
 use joining::{Joined, WriteQueue, Writer};
 pub(super) use room::require_room;
+pub(crate) use write::check_one_lane;
 
 use super::fetch::Fetches;
 use super::produce::ProduceHandler;

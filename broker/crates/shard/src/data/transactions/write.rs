@@ -7,7 +7,7 @@
 //! The records of an atomic write are checked before its `Join`, because from then on the write holds its producer id,
 //! and another principal may be waiting for that id.
 
-use corelog_api::refusal::{INTERNAL_TOPIC, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
+use corelog_api::refusal::{INTERNAL_TOPIC, MOVING, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::transaction::{Admission, Write};
 use corelog_api::{Caller, Dialect, Refusal, Subject};
 use corelog_log::{AtomicRetry, TransactionEntry, TransactionNumber};
@@ -28,6 +28,7 @@ use super::{
 use crate::data::produce::batch_refusal;
 use crate::lanes::batch::{CheckedBatch, NewBatch};
 use crate::lanes::inspection::{Inspected, RENAMED};
+use crate::lanes::seal::sealed_route;
 use crate::route::unknown_partition;
 use crate::wire::loans;
 use crate::{Cx, LaneIndex};
@@ -156,12 +157,11 @@ impl ParticipantHandler<'_> {
 
         let first = write.partitions().chain(group_partition).next().ok_or(NOT_ONE_LANE)?;
         let lane = self.partitions.get(first).ok_or_else(|| unknown_partition(cx, first))?.lane();
-        for partition in write.partitions().chain(group_partition) {
-            match cx.view.locate(partition, cx.config.layout()) {
-                Some(location) if location.assignment.lane == self.lanes[lane].id() => {}
-                Some(_) => return Err(NOT_ONE_LANE),
-                None => return Err(unknown_partition(cx, partition)),
-            }
+        check_one_lane(cx, write, group_partition)?;
+
+        let is_admitted = |id| self.lanes[lane].admits_transaction(cx.view, id, write.producer.id);
+        if !write.partitions().all(is_admitted) {
+            return Err(MOVING);
         }
 
         // The write group holds a copy of each batch, and the job holds another until the batch is appended.
@@ -280,6 +280,9 @@ impl ParticipantHandler<'_> {
                 Stage::New if log.transactions().get(producer.id).is_some() => {
                     return Err(Halt::Blocked);
                 }
+                Stage::New if job.rest.partitions().any(|id| !self.stays_in(cx, lane, id)) => {
+                    return Err(Halt::Refused(MOVING));
+                }
                 Stage::New => {
                     // If the write is a retry, it must return the original outcome and must not be applied again.
                     let sent_before = job.rest.sent_before;
@@ -362,6 +365,12 @@ impl ParticipantHandler<'_> {
         }
     }
 
+    /// False if the partition's move is sealed, or if the partition has moved while a write was waiting.
+    fn stays_in(&self, cx: &Cx<'_>, lane: LaneIndex, partition: PartitionId) -> bool {
+        sealed_route(cx.view, partition).is_none()
+            && !cx.view.state().is_former_lane(partition, self.lanes[lane].id())
+    }
+
     /// Puts the remaining parts into the log. The batches come last, because the other parts are more likely to be
     /// refused.
     fn write_parts(
@@ -379,6 +388,13 @@ impl ParticipantHandler<'_> {
                 job.rest.acceptances.partition_point(|acceptance| acceptance.partition < partition);
             let acceptances = &job.rest.acceptances[first..];
             let mut staged = 0;
+            let target = &self.lanes[lane];
+            if !target.admits_transaction(cx.view, partition, producer)
+                || cx.view.state().is_former_lane(partition, target.id())
+            {
+                return Err(Halt::Refused(MOVING));
+            }
+
             // The queues are loaded first, so that the `Enlist` is not repeated while they load.
             self.queues().change_for_transaction(cx, partition, true, |_, _| {})?;
             self.enlist(cx, lane, producer, partition.queue_state())?;
@@ -468,6 +484,25 @@ impl ParticipantHandler<'_> {
         cx.memory.release(new.batch.slot);
         result
     }
+}
+
+/// Checks that all parts of a write are in the same lane.
+pub(crate) fn check_one_lane(
+    cx: &Cx<'_>,
+    write: &Write,
+    group_partition: Option<PartitionId>,
+) -> Result<(), Refusal> {
+    // If a move has separated the parts of an atomic write, an earlier attempt may have committed before that.
+    let is_in_doubt = write.sent_before && matches!(write.admission, Admission::Atomic(_));
+    let mut common = None;
+    for partition in write.partitions().chain(group_partition) {
+        let location = cx.view.locate(partition, cx.config.layout());
+        let lane = location.ok_or_else(|| unknown_partition(cx, partition))?.assignment.lane;
+        if *common.get_or_insert(lane) != lane {
+            return Err(if is_in_doubt { FORGOTTEN } else { NOT_ONE_LANE });
+        }
+    }
+    Ok(())
 }
 
 /// Copies one of a write's batches into a slot. The caller must release the slot.

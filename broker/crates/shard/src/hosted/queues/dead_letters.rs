@@ -209,7 +209,10 @@ impl DeadLetters {
             // A queue without a dead-letter topic produces no dead letters, and never gets here.
             let Some(target) = target else { return false };
             // Committing these dead letters triggers the run that writes the next ones.
-            if bytes >= RECEIVE_BYTES || !appender.is_ready(lane) {
+            if bytes >= RECEIVE_BYTES
+                || !appender.is_ready(lane)
+                || lane.is_closed_for_move(cx.view, target)
+            {
                 return false;
             }
             // The dead letter may exceed the size limit for two reasons. The job may have filled a whole batch, or the

@@ -501,6 +501,8 @@ impl QueuesHandler<'_> {
             let topic = cx.view.state().stored_topic_of(partition)?;
             self.lanes.index_of(topic.assignment(partition)?.lane)
         });
+        // Stop hosting the queues once a move has closed the partition, because their state partition must not grow.
+        let lane = lane.filter(|lane| !self.lanes[*lane].is_closed_for_move(cx.view, partition));
         let leadership = lane.and_then(|lane| Leadership::of_lane(lane, self.lanes));
 
         let has_ended = self.queues.hosted.get(&partition).is_some_and(|hosted| {

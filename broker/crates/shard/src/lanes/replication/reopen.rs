@@ -62,8 +62,11 @@ impl Lane {
         for topic in cx.view.state().stored_topics() {
             for (partition, assignment) in topic.partitions() {
                 if assignment.lane == self.id {
-                    open_in_log(&mut self.log, partition, topic);
+                    open_in_log(&mut self.log, cx.view.state(), partition, topic);
                 }
+            }
+            for (partition, _) in topic.other_lanes.iter().filter(|(_, lane)| *lane == self.id) {
+                open_in_log(&mut self.log, cx.view.state(), *partition, topic);
             }
         }
     }

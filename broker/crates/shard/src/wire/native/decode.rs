@@ -8,8 +8,8 @@ use corelog_api::{
 use corelog_base::io::connection::Conn;
 use corelog_protocol::frame::{FrameHeader, FrameKind};
 use corelog_protocol::message::{
-    AdminCall, AuthResponse, DataRequest, GroupRequest, Hello, QueueRequest, Reauthenticate,
-    RequestFamily, TransactionMessage,
+    AdminCall, AuthResponse, DataRequest, GroupRequest, Hello, MoveRequest, QueueRequest,
+    Reauthenticate, RequestFamily, TransactionMessage,
 };
 use corelog_protocol::peer::PeerHello;
 use corelog_protocol::produce::Produce;
@@ -235,6 +235,7 @@ fn decode_request(kind: FrameKind, control: &[u8]) -> Result<Request, MalformedE
         RequestFamily::Transaction => {
             TransactionRequest::from(TransactionMessage::decode(kind, control)?).into()
         }
+        RequestFamily::Move => Request::Move(Box::new(MoveRequest::decode(kind, control)?)),
         RequestFamily::Admin => AdminRequest::Call(AdminCall::decode(kind, control)?).into(),
     })
 }

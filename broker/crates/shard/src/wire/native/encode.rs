@@ -74,6 +74,7 @@ fn send_reply(
         }
         Reply::Changed(changed) => send!(WatchReply { changed }),
         Reply::Offsets(partitions) => send!(OffsetsReply { partitions }),
+        Reply::Move(reply) => send!(reply),
         Reply::RecordsDeleted(log_start) => send!(DeleteRecordsReply { log_start }),
         Reply::Group(reply) => send!(reply),
         Reply::Queue(reply) => send!(reply),

@@ -88,6 +88,7 @@ impl Demand {
             | Request::Watch(_)
             | Request::Offsets(_)
             | Request::DeleteRecords(_)
+            | Request::Move(_)
             | Request::Group(_)
             | Request::KafkaGroup(_)
             | Request::Queue(_)

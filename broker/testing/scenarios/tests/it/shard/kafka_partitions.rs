@@ -214,8 +214,9 @@ fn former_leader_names_its_successor_before_its_disk_has_stored_the_metadata() {
 
     let current = cluster.shard(1).view();
     assert_eq!(named.leader_id, current.leader_node(lane).unwrap().id);
-    assert_eq!(named.leader_epoch, current.kafka_leader_epoch(lane));
-    assert!(cluster.shard(0).view().kafka_leader_epoch(lane) < named.leader_epoch);
+    let assignment = current.state().topic("t").unwrap().assignments[0];
+    assert_eq!(named.leader_epoch, current.kafka_leader_epoch(assignment));
+    assert!(cluster.shard(0).view().kafka_leader_epoch(assignment) < named.leader_epoch);
 }
 
 #[test]

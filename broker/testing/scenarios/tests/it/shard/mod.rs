@@ -44,6 +44,7 @@ mod lost_votes;
 mod many_lanes;
 mod many_producers;
 mod members;
+mod moves;
 mod neighbours;
 mod out_of_date;
 mod peers;

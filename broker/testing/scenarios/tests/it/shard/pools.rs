@@ -92,7 +92,7 @@ fn unknown_pool_and_change_of_a_pool_are_refused_with_the_way_out() {
         let error = world
             .call(client, 1, &TopicAlter { configs: vec![change], ..growth(topic, 1) })
             .error();
-        assert!(error.message.contains("corelog topic copy"), "{error:?}");
+        assert!(error.message.contains("corelog topic move"), "{error:?}");
     }
 }
 

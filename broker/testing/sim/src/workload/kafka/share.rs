@@ -358,8 +358,13 @@ fn check_answers(
     error: KafkaError,
     settled_at: u64,
 ) {
+    let sealed_at = |place: PartitionRef| {
+        let topic = cx.latest_metadata().topic(&crate::workload::topic_name(place.topic))?;
+        cx.checks().sealed_at.get(&topic.partition(place.partition)?).copied()
+    };
     let is_certain = |held: &Held| {
         (settled_at..cx.now()).contains(&held.asked_at)
+            && sealed_at(held.place) < Some(held.asked_at)
             && cx.now() < held.asked_at + LEASE
             && !may_expire(cx, held.place)
     };

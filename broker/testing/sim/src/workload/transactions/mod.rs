@@ -15,7 +15,7 @@
 mod application;
 mod auditor;
 mod calls;
-mod driver;
+pub(super) mod driver;
 mod producer;
 mod script;
 mod transport;
@@ -39,9 +39,9 @@ use crate::world::plan::Theme;
 
 const MILLIS: u64 = 1_000_000;
 /// This topic keeps everything, and its records are the jobs of `QUEUE`.
-const PLAIN: &str = "ledger";
+pub(super) const PLAIN: &str = "ledger";
 /// A compacted topic, used in addition to `PLAIN`.
-const KEYED: &str = "accounts";
+pub(super) const KEYED: &str = "accounts";
 const PARTITIONS: u32 = 3;
 const QUEUE: &str = "transfers";
 /// Consumer groups: the first for the native applications, then one for each transactional id of the Kafka producers.

@@ -93,7 +93,10 @@ fn native_bytes(kind: FrameKind, bytes: Vec<u8>, needs: &[Right]) -> Sample {
 }
 
 /// Returns `None` for frame kinds that are not requests from a logged-in client.
-fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> Option<Sample> {
+fn native_sample(
+    kind: FrameKind,
+    names @ Names { topic, partition, group }: Names,
+) -> Option<Sample> {
     use native::*;
     macro_rules! sample {
         ($request:expr, $needs:expr) => {
@@ -103,6 +106,7 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
     let on_cluster = |operation| (operation, Cluster, CLUSTER_NAME);
     let report = [on_cluster(Describe), (Describe, Topic, "*"), (Describe, Group, "*")];
     let member = [(Read, Group, group), (Read, Topic, topic)];
+    let observer = [(Describe, Group, group)];
     let offsets = vec![with!(CommittedOffset { partition })];
     let produce = produce(partition, Durability::QuorumDurable, 1, &batch("new", 1));
     let with_intent = |intent| {
@@ -181,15 +185,25 @@ fn native_sample(kind: FrameKind, Names { topic, partition, group }: Names) -> O
         FrameKind::GroupRemoveMember => {
             sample!(GroupRemoveMember { group: queue, member: "one".into() }, &member[..1])
         }
-        FrameKind::GroupOffsets => {
-            sample!(with!(GroupOffsets { group: queue }), &[(Describe, Group, group)])
-        }
-        FrameKind::GroupDescribe => {
-            sample!(GroupDescribe { group: queue }, &[(Describe, Group, group)])
-        }
+        FrameKind::GroupOffsets => sample!(with!(GroupOffsets { group: queue }), &observer),
+        FrameKind::GroupDescribe => sample!(GroupDescribe { group: queue }, &observer),
         FrameKind::GroupList => sample!(GroupList::default(), &[]),
-        _ => return native_queue_sample(kind, Names { topic, partition, group }),
+        FrameKind::MoveList => sample!(MoveList::default(), &report),
+        _ => return native_move_sample(kind, topic).or(native_queue_sample(kind, names)),
     })
+}
+
+fn native_move_sample(kind: FrameKind, topic: &str) -> Option<Sample> {
+    use native::*;
+    let mut encoder = Encoder::new();
+    let bytes = match kind {
+        FrameKind::MovePlan => encoder.encode(&with!(MovePlan { topics: vec![topic.into()] }), 1),
+        FrameKind::MoveAdvance => encoder.encode(&MoveAdvance::default(), 1),
+        FrameKind::MoveExport => encoder.encode(&MoveExport::default(), 1),
+        FrameKind::MoveImport => encoder.encode(&MoveImport::default(), 1),
+        _ => return None,
+    };
+    Some(native_bytes(kind, bytes.to_vec(), &[(Alter, Cluster, CLUSTER_NAME)]))
 }
 
 fn native_queue_sample(

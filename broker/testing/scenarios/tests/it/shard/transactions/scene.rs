@@ -66,7 +66,7 @@ impl Scene {
 
     /// Creates a topic with a partition in each lane. Returns the partitions in lane order.
     pub fn create(&mut self, request: &TopicCreate) -> [PartitionId; 3] {
-        let reply = self.cluster.call(0, request, MOMENT);
+        let reply = self.cluster.call(self.live_brokers()[0], request, MOMENT);
         let places = TopicCreateReply::decode(&reply.control).unwrap().topic.places;
         [1, 2, 3].map(|lane| places.iter().find(|at| at.lane == LaneId(lane)).unwrap().partition)
     }
