@@ -115,6 +115,9 @@ pub fn print_space(output: &mut Output, reply: &SpaceReply) -> Result<()> {
 fn forecast(space: &DirectorySpace) -> String {
     let seconds = match space.seconds_until_full() {
         _ if space.free == 0 => return "now".to_owned(),
+        None if space.growth_per_hour > 0 => {
+            return "not expected: retention ends the growth".to_owned();
+        }
         None => return "not growing".to_owned(),
         Some(seconds) => seconds,
     };
@@ -125,6 +128,21 @@ fn forecast(space: &DirectorySpace) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disk_that_lasts_longer_than_the_retention_is_never_full() {
+        let with_days = |days: u64| {
+            let retention_ms = days * 86_400_000;
+            forecast(&DirectorySpace {
+                free: 72 * 24,
+                growth_per_hour: 1,
+                retention_ms,
+                ..Default::default()
+            })
+        };
+        assert_eq!(with_days(30), "not expected: retention ends the growth");
+        assert_eq!(with_days(90), "in 72 days at 1 B per hour");
+    }
 
     #[test]
     fn forecast_divides_free_space_by_growth() {

@@ -940,6 +940,7 @@ impl<'a> SpaceReply<'a> {
   pub const VT_TOPICS_NEXT: ::flatbuffers::VOffsetT = 10;
   pub const VT_FILES: ::flatbuffers::VOffsetT = 12;
   pub const VT_LANES_COUNTED: ::flatbuffers::VOffsetT = 14;
+  pub const VT_RETENTION_MS: ::flatbuffers::VOffsetT = 16;
 
   #[inline]
   pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -951,6 +952,7 @@ impl<'a> SpaceReply<'a> {
     args: &'args SpaceReplyArgs<'args>
   ) -> ::flatbuffers::WIPOffset<SpaceReply<'bldr>> {
     let mut builder = SpaceReplyBuilder::new(_fbb);
+    if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
     builder.add_lanes_counted(args.lanes_counted);
     if let Some(x) = args.files { builder.add_files(x); }
     if let Some(x) = args.topics_next { builder.add_topics_next(x); }
@@ -1003,6 +1005,13 @@ impl<'a> SpaceReply<'a> {
     // which contains a valid value in this slot
     unsafe { self._tab.get::<u32>(SpaceReply::VT_LANES_COUNTED, Some(0)).unwrap()}
   }
+  #[inline]
+  pub fn retention_ms(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+    // Safety:
+    // Created from valid Table for this object
+    // which contains a valid value in this slot
+    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(SpaceReply::VT_RETENTION_MS, None)}
+  }
 }
 
 impl ::flatbuffers::Verifiable for SpaceReply<'_> {
@@ -1017,6 +1026,7 @@ impl ::flatbuffers::Verifiable for SpaceReply<'_> {
      .visit_field::<u32>("topics_next", Self::VT_TOPICS_NEXT, false)?
      .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DirectoryFiles>>>>("files", Self::VT_FILES, false)?
      .visit_field::<u32>("lanes_counted", Self::VT_LANES_COUNTED, false)?
+     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("retention_ms", Self::VT_RETENTION_MS, false)?
      .finish();
     Ok(())
   }
@@ -1028,6 +1038,7 @@ pub struct SpaceReplyArgs<'a> {
     pub topics_next: Option<u32>,
     pub files: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles<'a>>>>>,
     pub lanes_counted: u32,
+    pub retention_ms: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
 impl<'a> Default for SpaceReplyArgs<'a> {
   #[inline]
@@ -1039,6 +1050,7 @@ impl<'a> Default for SpaceReplyArgs<'a> {
       topics_next: None,
       files: None,
       lanes_counted: 0,
+      retention_ms: None,
     }
   }
 }
@@ -1073,6 +1085,10 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SpaceReplyBuilder<'a, 'b, A> 
     self.fbb_.push_slot::<u32>(SpaceReply::VT_LANES_COUNTED, lanes_counted, 0);
   }
   #[inline]
+  pub fn add_retention_ms(&mut self, retention_ms: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_RETENTION_MS, retention_ms);
+  }
+  #[inline]
   pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SpaceReplyBuilder<'a, 'b, A> {
     let start = _fbb.start_table();
     SpaceReplyBuilder {
@@ -1096,6 +1112,7 @@ impl ::core::fmt::Debug for SpaceReply<'_> {
       ds.field("topics_next", &self.topics_next());
       ds.field("files", &self.files());
       ds.field("lanes_counted", &self.lanes_counted());
+      ds.field("retention_ms", &self.retention_ms());
       ds.finish()
   }
 }

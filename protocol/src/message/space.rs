@@ -87,6 +87,10 @@ pub struct DirectorySpace {
     pub free: u64,
     /// Change of `live` plus `dead`, averaged over the last 5 to 10 minutes.
     pub growth_per_hour: i64,
+    /// The longest retention of the stored topics, which bounds how long the growth can last. Topics that together have
+    /// less than 1 % of the data are ignored. `u64::MAX` if it is unlimited or the cleaner is paused, and 0 if it is
+    /// unknown.
+    pub retention_ms: u64,
 }
 
 impl DirectorySpace {
@@ -97,14 +101,18 @@ impl DirectorySpace {
         self.reserved += part.reserved;
         self.cleanable += part.cleanable;
         self.growth_per_hour += part.growth_per_hour;
+        self.retention_ms = self.retention_ms.max(part.retention_ms);
         // All parts share one file system.
         self.free = self.free.min(part.free);
     }
 
-    /// Seconds until `free` is used up at the current growth rate. Returns `None` if the data is not growing.
+    /// Seconds until `free` is used up at the current growth rate. Returns `None` if the data is not growing, or if
+    /// retention ends the growth before that.
     #[must_use]
     pub fn seconds_until_full(&self) -> Option<u64> {
-        self.free.saturating_mul(3600).checked_div(u64::try_from(self.growth_per_hour).ok()?)
+        let growth = u64::try_from(self.growth_per_hour).ok()?;
+        let seconds = self.free.saturating_mul(3600).checked_div(growth)?;
+        (self.retention_ms == 0 || seconds <= self.retention_ms / 1_000).then_some(seconds)
     }
 }
 
@@ -123,13 +131,15 @@ impl SpaceReply {
     /// Reads a control part.
     pub fn decode(control: &[u8]) -> Result<Self, MalformedError> {
         let table = read_root::<wire::SpaceReply>(control, TABLES_MAX + DISKS_MAX)?;
-        let directory = |it: &wire::DirectorySpace| DirectorySpace {
+        let retentions = table.retention_ms().into_iter().flatten().chain(std::iter::repeat(0));
+        let directory = |(it, retention_ms): (&wire::DirectorySpace, u64)| DirectorySpace {
             live: it.live(),
             dead: it.dead(),
             reserved: it.reserved(),
             cleanable: it.cleanable(),
             free: it.free(),
             growth_per_hour: it.growth_per_hour(),
+            retention_ms,
         };
         let topic = |it: &wire::TopicSpace| {
             check(it.reserved() == 0, "space reply: reserved field not zero")?;
@@ -138,7 +148,13 @@ impl SpaceReply {
         Ok(Self {
             files: Field::read(table.files())?,
             is_cleaner_paused: table.is_cleaner_paused(),
-            directories: table.directories().into_iter().flatten().map(directory).collect(),
+            directories: table
+                .directories()
+                .into_iter()
+                .flatten()
+                .zip(retentions)
+                .map(directory)
+                .collect(),
             topics: table.topics().into_iter().flatten().map(topic).collect::<Result<_, _>>()?,
             topics_next: table.topics_next().map(TopicId),
             lanes_counted: table.lanes_counted(),
@@ -160,7 +176,10 @@ impl sealed::Table for SpaceReply {
         });
         let topics =
             self.topics.iter().map(|it| wire::TopicSpace::new(it.live, it.dead, it.topic.0, 0));
+        let retentions = self.directories.iter().map(|it| it.retention_ms);
+        let has_retention = retentions.clone().any(|ms| ms > 0);
         let args = wire::SpaceReplyArgs {
+            retention_ms: has_retention.then(|| builder.create_vector_from_iter(retentions)),
             files: if self.files.is_empty() { None } else { self.files.write(builder) },
             is_cleaner_paused: self.is_cleaner_paused,
             directories: Some(builder.create_vector_from_iter(directories)),

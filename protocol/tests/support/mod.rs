@@ -638,6 +638,7 @@ pub fn space_reply() -> SpaceReply {
         cleanable: 4,
         free: 5,
         growth_per_hour: -6,
+        retention_ms: 0,
     };
     SpaceReply {
         is_cleaner_paused: true,

@@ -105,7 +105,7 @@ fn check_disk(
             space_advice(disk),
         )
     } else if is_low || is_filling {
-        let outlook = disk.seconds_until_full.map_or("the data is not growing".into(), |seconds| {
+        let outlook = disk.seconds_until_full.map_or("not expected to fill up".into(), |seconds| {
             format!("full in about {}", duration(seconds))
         });
         let state = format!("is nearly full: {} left, {outlook}", ByteSize(disk.free_bytes));

@@ -139,10 +139,10 @@ impl Reporter {
         for (at, disk) in self.disks.iter_mut().enumerate() {
             let parts = || all.iter().filter_map(|inventory| inventory.directories.get(at));
             let free = parts().map(|part| part.free).min().unwrap_or(0);
-            let growth_per_hour = parts().map(|part| part.growth_per_hour).sum();
-            let sum = DirectorySpace { free, growth_per_hour, ..DirectorySpace::default() };
-            disk.used_bytes = parts().map(|part| part.live + part.dead + part.reserved).sum();
-            disk.live_bytes = parts().map(|part| part.live).sum();
+            let mut sum = DirectorySpace { free, ..DirectorySpace::default() };
+            parts().for_each(|part| sum.add(*part));
+            disk.used_bytes = sum.live + sum.dead + sum.reserved;
+            disk.live_bytes = sum.live;
             disk.free_bytes = free;
             disk.seconds_until_full = sum.seconds_until_full().map(|seconds| seconds.max(1));
         }

@@ -32,7 +32,7 @@ const records = ({ state, local_retention_ms, activity }) => [
       "Remote log": bytes(activity.history_bytes),
       Backup: bytes(activity.backup_bytes),
       "Disks keep": state === "owner" ? millis(local_retention_ms) : "all new ones",
-      "Disks full in": activity.seconds_until_full == null ? "no growth" : duration(activity.seconds_until_full),
+      "Disks full in": activity.seconds_until_full == null ? "not expected" : duration(activity.seconds_until_full),
     }),
     h("p.muted",
       `Partitions with records that only the bucket has: ${count(activity.evicted_partitions)}. `,

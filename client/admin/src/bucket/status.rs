@@ -130,9 +130,10 @@ impl BucketFigures {
         );
         let evicted =
             format!("old records of {}", counted(self.evicted_partitions.into(), "partition"));
-        let disks = self.seconds_until_full.map_or("do not grow".into(), |seconds| {
-            format!("full in {} at the current growth rate", rough_duration(seconds))
-        });
+        let disks =
+            self.seconds_until_full.map_or("are not expected to fill up".into(), |seconds| {
+                format!("full in {} at the current growth rate", rough_duration(seconds))
+            });
         let requests = format!(
             "{} PUT ({}), {} GET ({}), {} LIST, {} deleted, {} failed",
             count(self.puts),

@@ -98,6 +98,8 @@ pub(crate) struct DiskSpace {
     measures: Vec<DirectoryMeasure>,
     /// Directory usage at the start of the previous and the current period.
     samples: Vec<(Monotonic, Vec<DirectorySpace>)>,
+    /// See [`DirectorySpace::retention_ms`]. Updated by each inventory.
+    retention_ms: u64,
 }
 
 impl DiskSpace {
@@ -121,6 +123,19 @@ impl DiskSpace {
             self.samples.drain(..self.samples.len().saturating_sub(1));
             let sample = self.directories(cx, lanes);
             self.samples.push((now, sample));
+        }
+    }
+
+    /// Called with this shard's live bytes, by the retention of their topics.
+    pub fn on_inventory(&mut self, bytes_by_retention: &BTreeMap<u64, u64>) {
+        // Nearly every cluster has small topics that never expire, such as the internal ones.
+        let mut needed_bytes = bytes_by_retention.values().sum::<u64>() * 99 / 100;
+        for (&retention_ms, &bytes) in bytes_by_retention {
+            self.retention_ms = retention_ms;
+            if bytes >= needed_bytes {
+                return;
+            }
+            needed_bytes -= bytes;
         }
     }
 
@@ -227,6 +242,7 @@ impl DiskSpace {
                     cleanable,
                     free,
                     growth_per_hour: 0,
+                    retention_ms: if self.is_cleaner_paused { u64::MAX } else { self.retention_ms },
                 });
             }
             if let Some((since, before)) = self.samples.first() {
@@ -266,6 +282,16 @@ fn topic_space(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_topics_without_retention_do_not_prolong_the_growth() {
+        let retention_with = |unlimited_bytes| {
+            let mut space = DiskSpace::default();
+            space.on_inventory(&[(7, 500), (30, 500), (u64::MAX, unlimited_bytes)].into());
+            space.retention_ms
+        };
+        assert_eq!([retention_with(9), retention_with(20)], [30, u64::MAX]);
+    }
 
     #[test]
     fn padding_counts_as_growth_only_if_the_cleaner_will_leave_it() {

@@ -33,6 +33,7 @@ pub(super) struct PartialInventory {
     last_group: String,
     inventory: Inventory,
     live_bytes: BTreeMap<LaneId, u64>,
+    bytes_by_retention: BTreeMap<u64, u64>,
     queue_faults: Vec<Fault>,
 }
 
@@ -71,8 +72,10 @@ impl ShardState {
     pub(super) fn take_inventory(&mut self, cx: &Cx<'_>, groups_max: usize) -> Inventory {
         while !self.collect_slice(cx, groups_max) {}
 
-        let PartialInventory { mut inventory, live_bytes, queue_faults, .. } =
-            std::mem::take(&mut self.inventory);
+        let PartialInventory {
+            mut inventory, live_bytes, bytes_by_retention, queue_faults, ..
+        } = std::mem::take(&mut self.inventory);
+        self.space.on_inventory(&bytes_by_retention);
         inventory.directories = self.space.directories_with(cx, &self.lanes, |lane| {
             lane.log().space_with(live_bytes.get(&lane.id()).copied().unwrap_or(0))
         });
@@ -126,6 +129,12 @@ impl ShardState {
                 let arriving = cx.view.state().moves().started_for(partition);
                 if bytes > 0 && arriving.is_none_or(|it| it.route.target != lane.id()) {
                     partial.inventory.partitions.push((partition, bytes));
+                    let topic = cx.view.state().stored_topic_of(partition);
+                    let retention_ms = topic.and_then(|topic| topic.settings.retention_ms);
+                    *partial
+                        .bytes_by_retention
+                        .entry(retention_ms.unwrap_or(u64::MAX))
+                        .or_default() += bytes;
                 }
             }
         }
