@@ -17,6 +17,7 @@ pub struct ShardFigures {
     /// Batches that are waiting for their commit or for space in a log.
     pub queue: u64,
     pub per_second: Rates,
+    pub peak: Peak,
     /// Produce latency inside the broker.
     pub produce: Latency,
     pub stages: Vec<Latency>,
@@ -48,6 +49,14 @@ pub struct Rates {
     pub bytes_in: u64,
     pub bytes_out: u64,
     pub commits: u64,
+}
+
+/// The highest load of any 5 s in the last hour. Rates are per second.
+#[derive(Clone, Debug, Serialize)]
+pub struct Peak {
+    pub busy_percent: u64,
+    pub records_in: u64,
+    pub bytes_in: u64,
 }
 
 /// Disk latencies over the last one to two minutes, as leader and as follower.
@@ -92,6 +101,11 @@ impl ShardFigures {
                     bytes_in: rate("batch_bytes_in"),
                     bytes_out: rate("fetch_bytes_out"),
                     commits: rate("log_commits") + rate("journal_writes"),
+                },
+                peak: Peak {
+                    busy_percent: now.get("peak_busy_percent"),
+                    records_in: now.get("peak_records_in"),
+                    bytes_in: now.get("peak_bytes_in"),
                 },
                 produce: grown.latency("total"),
                 stages: StageTimes::NAMES.map(|stage| grown.latency(stage)).into(),

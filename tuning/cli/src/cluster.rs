@@ -17,7 +17,7 @@ const INTERVAL: &str = "10s";
 #[derive(clap::Args)]
 #[group(id = "observed", multiple = false)]
 pub struct LoadSource {
-    /// Read the load of this running cluster for 10 s. A secured cluster also needs CORELOG_PROFILE
+    /// Read the load of this running cluster for 10 s, and its peak in the last hour. A secured cluster also needs CORELOG_PROFILE
     #[arg(long, value_name = "HOST:PORT")]
     broker: Option<String>,
     /// Read the load from the output of `corelog top --json`, for example from the busiest hour
@@ -29,6 +29,8 @@ pub struct LoadSource {
 pub struct Observed {
     /// The shards of all brokers. Never empty.
     pub shards: Vec<Shard>,
+    /// The brokers' remark on hot partitions that share a core, with the move that separates them.
+    pub uneven_load: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -38,9 +40,20 @@ pub struct Shard {
     pub busy_percent: u8,
     pub pool: Option<String>,
     pub per_second: Rates,
+    /// Older brokers report no peak.
+    #[serde(default)]
+    peak: Peak,
     /// The active topics, busiest first.
     #[serde(default)]
     pub topics: Vec<Topic>,
+}
+
+/// A shard's highest load in the last hour.
+#[derive(Default, Deserialize)]
+struct Peak {
+    busy_percent: u8,
+    records_in: u64,
+    bytes_in: u64,
 }
 
 /// A topic's load on one shard.
@@ -48,7 +61,6 @@ pub struct Shard {
 pub struct Topic {
     #[serde(rename = "topic")]
     pub name: String,
-    pub lanes: Vec<u32>,
     #[serde(flatten)]
     pub rates: Rates,
 }
@@ -104,16 +116,29 @@ impl Observed {
         self.shards.iter().filter(move |shard| shard.broker == broker)
     }
 
-    /// The traffic of the whole cluster.
-    pub fn total(&self) -> Rates {
-        Rates::sum(self.shards.iter().map(|shard| shard.per_second))
+    /// The traffic of the whole cluster, if all shards were at their peak.
+    pub fn peak(&self) -> Rates {
+        Rates::sum(self.shards.iter().map(|Shard { per_second, peak, .. }| Rates {
+            records_in: per_second.records_in.max(peak.records_in),
+            bytes_in: per_second.bytes_in.max(peak.bytes_in),
+            bytes_out: per_second.bytes_out,
+        }))
     }
 
-    /// CPU time per second that the busiest broker uses outside its pools.
+    /// The highest number of shards that a broker has outside its pools.
+    pub fn ordinary_shards_max(&self) -> usize {
+        let count_of = |broker| self.shards_of(broker).filter(|shard| shard.pool.is_none()).count();
+        self.brokers().into_iter().map(count_of).max().unwrap_or(0)
+    }
+
+    /// CPU time per second that the busiest broker uses outside its pools, if all shards were at their peak.
     pub fn busy_cores(&self) -> f64 {
         let cores_of = |broker: u32| {
             let ordinary = self.shards_of(broker).filter(|shard| shard.pool.is_none());
-            ordinary.map(|shard| f64::from(shard.busy_percent)).sum::<f64>() / 100.0
+            ordinary
+                .map(|shard| f64::from(shard.busy_percent.max(shard.peak.busy_percent)))
+                .sum::<f64>()
+                / 100.0
         };
         self.brokers().into_iter().map(cores_of).fold(0.0, f64::max)
     }

@@ -91,7 +91,8 @@ fn print_once(output: &mut Output, readings: &Readings, sorted: Column) -> Resul
         return Err(Failure::new(Exit::Unreachable, "no broker has sent its counters"));
     }
     if output.json {
-        return output.json(&json!({ "shards": shards }));
+        let uneven_load = Some(&snapshot.uneven_load).filter(|text| !text.is_empty());
+        return output.json(&json!({ "shards": shards, "uneven_load": uneven_load }));
     }
     let all = Column::fitting(usize::MAX, sorted);
     output.line(&view::totals(&snapshot))?;

@@ -22,6 +22,8 @@ const SLOWEST_WITHIN: Duration = Duration::from_secs(60);
 pub struct Snapshot {
     pub brokers: BTreeMap<BrokerId, Reading>,
     pub cluster: ClusterStatusReply,
+    /// The health report's remark on hot partitions that share a core, or empty.
+    pub uneven_load: String,
 }
 
 #[derive(Clone)]
@@ -108,8 +110,9 @@ impl Readings {
             let mut shards = ShardFigures::between(id, &before, &after);
 
             // A starting broker has no health report yet, but its counters are still worth showing.
-            let loads =
-                admin.health().ok().and_then(|health| health.topic_loads).unwrap_or_default();
+            let health = admin.health().ok();
+            self.latest().uneven_load = health.iter().map(|health| &*health.uneven_load).collect();
+            let loads = health.and_then(|health| health.topic_loads).unwrap_or_default();
             let broker = self.latest().cluster.broker(id).cloned();
             for shard in &mut shards {
                 let pool = broker

@@ -151,9 +151,26 @@ impl Host {
         self.disks().into_iter().chain(&self.cards).collect()
     }
 
-    /// A network card's link speed, in megabits per second.
+    /// A network card's link speed, in megabits per second. If the card is in a bond that spreads its traffic in both
+    /// directions, this is the speed of the whole bond.
     pub fn megabits(&self, card: &Device) -> Option<u32> {
-        self.tree.number::<u32>(&card.file("speed")).filter(|speed| *speed > 0)
+        const SPREADING: [&str; 4] = ["balance-rr", "balance-xor", "802.3ad", "balance-alb"];
+        let speed =
+            |card: &Device| self.tree.number::<u32>(&card.file("speed")).filter(|it| *it > 0);
+        let bond =
+            self.bond_of(card).filter(|(_, mode)| SPREADING.iter().any(|it| mode.starts_with(it)));
+        if bond.is_none() {
+            return speed(card);
+        }
+        let members = self.cards.iter().filter(|other| self.bond_of(other) == bond);
+        members.filter_map(speed).reduce(u32::saturating_add)
+    }
+
+    /// The name and the mode of the bond that a card belongs to.
+    pub fn bond_of(&self, card: &Device) -> Option<(String, String)> {
+        let path = self.tree.link(&card.file("master"))?;
+        let mode = self.tree.text(&format!("{path}/bonding/mode"))?;
+        Some((path.rsplit('/').next()?.to_owned(), mode))
     }
 
     /// Whether a disk is rotational. Virtual disks claim to be rotational, regardless of their actual medium.

@@ -7,11 +7,16 @@ use super::{Tree, distinct};
 pub const CPU: &str = "sys/devices/system/cpu";
 pub const NODE: &str = "sys/devices/system/node";
 
+/// The assumed relative speed of an efficiency core whose capacity the kernel does not report.
+const EFFICIENCY_SPEED: f64 = 0.6;
+
 pub struct Topology {
     /// The online cores in ascending order. Never empty.
     pub cores: Vec<Core>,
     /// Cores that are present but offline.
     pub offline: Vec<usize>,
+    /// The firmware's relative cost of a memory access from one NUMA node to another, where 10 is local.
+    distances: BTreeMap<(usize, usize), u32>,
 }
 
 pub struct Core {
@@ -21,6 +26,8 @@ pub struct Core {
     pub socket: usize,
     pub node: usize,
     pub kind: CoreKind,
+    /// Speed relative to the fastest core, above 0 and up to 1.
+    pub speed: f64,
     pub is_isolated: bool,
     /// Data caches, from the first level to the last.
     pub caches: Vec<Cache>,
@@ -52,36 +59,63 @@ impl Topology {
     pub fn read(tree: &Tree) -> Option<Self> {
         let list = |name| tree.cores(&format!("{CPU}/{name}")).unwrap_or_default();
         let (online, isolated) = (list("online"), list("isolated"));
-        let mut nodes = BTreeMap::new();
-        for node in tree.numbered(NODE, "node") {
+        let (mut nodes, mut distances) = (BTreeMap::new(), BTreeMap::new());
+        let numbers = tree.numbered(NODE, "node");
+        for &node in &numbers {
+            let row = tree.text(&format!("{NODE}/node{node}/distance")).unwrap_or_default();
+            let row = row.split_whitespace().map_while(|word| word.parse::<u32>().ok());
+            distances.extend(numbers.iter().map(|other| (node, *other)).zip(row));
             let cores = tree.cores(&format!("{NODE}/node{node}/cpulist")).unwrap_or_default();
             nodes.extend(cores.into_iter().map(|core| (core, node)));
         }
-        let efficient = efficiency_cores(tree, &online);
+        let capacity = |id: &usize| tree.number::<u32>(&format!("{CPU}/cpu{id}/cpu_capacity"));
+        let highest = online.iter().filter_map(capacity).max().unwrap_or(0);
+        let atoms = tree.cores("sys/devices/cpu_atom/cpus");
         let core = |&id: &usize| {
             let folder = format!("{CPU}/cpu{id}");
             let siblings = tree.cores(&format!("{folder}/topology/thread_siblings_list"));
+
+            // Intel lists its efficiency cores, and older kernels report the same capacity for them as for the others.
+            let reported = capacity(&id).filter(|it| (1..highest).contains(it));
+            let reported = reported.map(|capacity| f64::from(capacity) / f64::from(highest));
+            let is_efficient = match &atoms {
+                Some(atoms) => atoms.contains(&id),
+                None => reported.is_some_and(|speed| speed < 0.75),
+            };
             Core {
                 id,
+                speed: reported.unwrap_or(if is_efficient { EFFICIENCY_SPEED } else { 1.0 }),
                 physical: siblings.and_then(|list| list.first().copied()).unwrap_or(id),
                 socket: tree.number(&format!("{folder}/topology/physical_package_id")).unwrap_or(0),
                 node: nodes.get(&id).copied().unwrap_or(0),
-                kind: if efficient.contains(&id) {
-                    CoreKind::Efficiency
-                } else {
-                    CoreKind::Performance
-                },
+                kind: if is_efficient { CoreKind::Efficiency } else { CoreKind::Performance },
                 is_isolated: isolated.contains(&id),
                 caches: caches(tree, &format!("{folder}/cache")),
                 idle_states: idle_states(tree, &format!("{folder}/cpuidle")),
             }
         };
         let offline = list("present").into_iter().filter(|id| !online.contains(id)).collect();
-        (!online.is_empty()).then(|| Self { cores: online.iter().map(core).collect(), offline })
+        (!online.is_empty()).then(|| Self {
+            cores: online.iter().map(core).collect(),
+            offline,
+            distances,
+        })
     }
 
     pub fn core(&self, id: usize) -> Option<&Core> {
         self.cores.iter().find(|core| core.id == id)
+    }
+
+    /// The distance from a NUMA node to a core. Without the firmware's figures, only the sockets count.
+    pub fn distance(&self, node: usize, core: &Core) -> u32 {
+        let is_same_socket =
+            || self.cores.iter().any(|it| (it.node, it.socket) == (node, core.socket));
+        match self.distances.get(&(node, core.node)) {
+            Some(distance) => *distance,
+            None if node == core.node => 10,
+            None if is_same_socket() => 15,
+            None => 20,
+        }
     }
 
     pub fn ids_where(&self, condition: impl Fn(&Core) -> bool) -> Vec<usize> {
@@ -116,16 +150,6 @@ impl std::fmt::Display for Cache {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "L{} {}", self.level, crate::text::bytes(self.bytes))
     }
-}
-
-/// Returns the efficiency cores. Intel lists them explicitly. On other CPUs, a core counts as an efficiency core if its
-/// capacity is less than three quarters of the highest capacity.
-fn efficiency_cores(tree: &Tree, online: &[usize]) -> Vec<usize> {
-    tree.cores("sys/devices/cpu_atom/cpus").unwrap_or_else(|| {
-        let capacity = |id: &usize| tree.number::<u64>(&format!("{CPU}/cpu{id}/cpu_capacity"));
-        let bound = online.iter().filter_map(capacity).max().unwrap_or(0) / 4 * 3;
-        online.iter().copied().filter(|id| capacity(id).is_some_and(|it| it < bound)).collect()
-    })
 }
 
 fn caches(tree: &Tree, folder: &str) -> Vec<Cache> {

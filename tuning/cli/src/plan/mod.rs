@@ -65,7 +65,7 @@ struct Wishes {
     /// Reserve a number of cores for a pool's topics, as in fast=1; may be repeated
     #[arg(long = "pool", value_name = "NAME=CORES", value_parser = pools::parse)]
     pools: Vec<Pool>,
-    /// Network card of the broker [default: the fastest, if all are on one NUMA node]
+    /// Network card or bond of the broker [default: the fastest, if all are on one NUMA node]
     #[arg(long, value_name = "NAME")]
     nic: Option<String>,
     /// Use only these cores, for example 0-7,16-23
@@ -127,9 +127,9 @@ impl Workload {
         self.rate.unwrap_or(RATE_DEFAULT)
     }
 
-    /// Takes the record rate and size from a running cluster. Assumes that all brokers store an equal share.
+    /// Takes the record rate and size from a running cluster's recent peak. Assumes that all brokers store an equal share.
     fn follow(&mut self, observed: &Observed) {
-        let total = observed.total();
+        let total = observed.peak();
         let brokers = observed.brokers().len() as u64;
         self.replicas = self.replicas.min(brokers);
         self.rate = Some((total.records_in.saturating_mul(self.replicas) / brokers).max(1));
@@ -201,12 +201,20 @@ pub fn run(arguments: &Arguments) -> Result<()> {
              producer suffers anyway, name its topic with --topic.",
         );
     }
+    if let Some(remark) = observed.as_ref().and_then(|observed| observed.uneven_load.as_ref()) {
+        text::say_wrapped(&format!("\nThe load is uneven: {remark}."));
+    }
     text::say(&format!(
         "\nWrote {out}, with a reason for every line. Next:\n  {prove}\n  \
          corelog-tune apply {out}\n  corelogd --layout {out} --data DIRECTORY"
     ));
-    for pool in &wishes.pools {
-        text::say(&format!("  corelog topic create TOPIC --pool {}", pool.name));
+    for (index, pool) in wishes.pools.iter().enumerate() {
+        text::say(&match victims.as_ref().filter(|_| index == 0) {
+            Some(victims) => {
+                format!("  corelog topic move {} --pool {}", victims.names().join(" "), pool.name)
+            }
+            None => format!("  corelog topic create TOPIC --pool {}", pool.name),
+        });
     }
     Ok(())
 }
@@ -242,7 +250,7 @@ pub fn shard_and_client(host: &Host) -> Result<[usize; 2]> {
 impl Planner<'_> {
     fn document(&self) -> Document {
         let Placement { shards, housekeeping, .. } = &self.placement;
-        let Inputs { host, card, wishes, .. } = self.inputs;
+        let Inputs { host, card, wishes, observed, .. } = self.inputs;
         let mut document = Document::default();
         let goal = format!("{:?}", wishes.goal).to_lowercase();
         document.comment(&format!("Layout for {goal} on {}.", host.title()));
@@ -256,6 +264,15 @@ impl Planner<'_> {
         if let Some(card) = card.filter(|_| host.cards.len() > 1) {
             document
                 .note(&format!("The plan follows the card {}. --nic chooses another.", card.name));
+        }
+        let planned = self.placement.ordinary_cores().len();
+        if let Some(running) =
+            observed.map(Observed::ordinary_shards_max).filter(|count| *count > planned)
+        {
+            document.warn(&format!(
+                "This layout shrinks the running broker from {running} shards to {planned}, not counting pools. The \
+                 brokers remember only the last hour, so use --shards {running} if the load is higher at other times."
+            ));
         }
 
         document.text.push('\n');

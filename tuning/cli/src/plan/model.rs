@@ -42,7 +42,7 @@ impl Inputs<'_> {
             ),
         };
         if self.observed.is_some() {
-            return with_headroom(self.busy_cores(), "The observed load takes".into());
+            return with_headroom(self.busy_cores(), "The peak of the last hour takes".into());
         }
         if self.workload.rate.is_some() || self.wishes.goal == Goal::Latency {
             let load = format!("{} records/s take", count(self.workload.rate() as f64));
@@ -100,10 +100,12 @@ impl Planner<'_> {
         let Inputs { host, capacity, wishes, workload, .. } = self.inputs;
 
         // The gain from an SMT sibling has not been measured, so it is counted as zero.
+        // The load is spread evenly, so the slowest core saturates first.
         let cores = self.placement.ordinary_cores().iter().filter_map(|id| host.topology.core(*id));
+        let speed = cores.clone().map(|core| core.speed).fold(1.0, f64::min);
         let physical = distinct(cores.map(|core| core.physical)).len() as f64;
         let cores = host.cgroup.quota_cores.map_or(physical, |quota| quota.min(physical));
-        let share = self.inputs.busy_cores() / cores;
+        let share = self.inputs.busy_cores() / (cores * speed);
         let mut usages = vec![Usage { resource: "the cores of the shards", share }];
 
         let bytes = workload.rate() as f64 * (workload.record_bytes + RECORD_OVERHEAD_BYTES) as f64;

@@ -71,15 +71,19 @@ impl<'a> Victims<'a> {
             || self.topics.iter().any(|victim| victim.name == topic.name)
     }
 
-    /// Explains the proposal, and how the topics get into the pool.
+    /// The topics that should move into the pool.
+    pub fn names(&self) -> Vec<&str> {
+        let names = self.topics.iter().map(|topic| &topic.name).chain(self.named);
+        distinct(names.map(String::as_str))
+    }
+
+    /// Explains the proposal.
     pub fn advice(&self, pool: &str) -> String {
         let Shard { broker, shard, busy_percent, topics, .. } = self.shard;
-        let names = self.topics.iter().map(|topic| &topic.name).chain(self.named);
-        let names = distinct(names.map(String::as_str));
         let mut advice = format!(
             "The pool {pool} is proposed for {}: {} records/s on shard {shard} of broker {broker}, \
              which is {busy_percent} % busy.",
-            names.join(", "),
+            self.names().join(", "),
             count(self.rates().records_in as f64)
         );
 
@@ -87,23 +91,6 @@ impl<'a> Victims<'a> {
         advice += &match topics.iter().find(|topic| is_loud(topic)) {
             Some(topic) => format!(" Its busiest topic is {}, with {}.", topic.name, bandwidth(topic.rates.bytes())),
             None => " No other topic there is busy: `corelog clients --accounts` shows who causes the work.".to_owned(),
-        };
-
-        // A victim may have more partitions on other shards.
-        let all = self.observed.shards.iter().flat_map(|shard| &shard.topics);
-        let own = all.clone().filter(|topic| self.includes(topic));
-        let lanes = distinct(own.flat_map(|topic| topic.lanes.iter().copied()));
-        let mut loud = all.filter(|topic| is_loud(topic));
-
-        advice += "\nA topic chooses its pool when it is created, and `corelog topic copy` brings the records over. ";
-        advice += &match loud.find(|topic| topic.lanes.iter().any(|lane| lanes.contains(lane))) {
-            Some(topic) => format!(
-                "Do not give the existing lanes to the pool: {} would come along.",
-                topic.name
-            ),
-            None => format!(
-                "Or add `lanes = {lanes:?}` to the pool, which brings along all topics of these lanes."
-            ),
         };
         advice
     }

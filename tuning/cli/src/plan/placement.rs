@@ -60,11 +60,12 @@ pub fn network_card<'a>(host: &'a Host, name: Option<&str>) -> Result<Option<&'a
     let names: Vec<&str> = host.cards.iter().map(|card| card.name.as_str()).collect();
     let names = names.join(", ");
     if let Some(name) = name {
-        let card = host.cards.iter().find(|card| card.name == name);
+        let is_member = |card| host.bond_of(card).is_some_and(|(bond, _)| bond == name);
+        let card = host.cards.iter().find(|card| card.name == name || is_member(card));
         return card.map(Some).ok_or_else(|| {
             Error::Plan(format!(
-                "{name} is not among the network cards that are up ({names}). For a bond or a \
-                 VLAN, name a card below it"
+                "{name} is not among the network cards that are up ({names}). For a VLAN, name the \
+                 card or bond below it"
             ))
         });
     }
@@ -101,7 +102,7 @@ pub fn place(
         )));
     }
 
-    let demand = demand.bounded(host, wishes);
+    let demand = demand.on_cores(&usable, pooled_count).bounded(host, wishes);
     let wanted = demand.shards.saturating_add(pooled_count).min(usable.len());
     let is_small = wishes.goal == Goal::Throughput && usable.len() <= SMALL_HOST_CORES;
     let mut free = Core::grouped(&usable, |core| core.physical);
@@ -121,10 +122,10 @@ pub fn place(
     // Cores are taken from the front, so put the cores that are least valuable to a shard at the front. Of the roles
     // assigned here, only interrupt handling needs to be near the network card.
     let value = |core: &Core| (core.is_isolated, core.kind == CoreKind::Performance);
-    free.sort_by_key(|cores| (value(cores[0]), !is_fixed(cores), is_far(cores[0], home)));
+    free.sort_by_key(|cores| (value(cores[0]), !is_fixed(cores), distance(host, home, cores[0])));
     let service_count = wanted.min(physical).div_ceil(SHARDS_PER_INTERRUPT_CORE);
     let service = take(&mut free, service_count, kept);
-    free.sort_by_key(|cores| (value(cores[0]), !is_far(cores[0], home)));
+    free.sort_by_key(|cores| (value(cores[0]), Reverse(distance(host, home, cores[0]))));
 
     let mut interrupts = Role::new(
         &service,
@@ -175,12 +176,28 @@ pub fn place(
         ),
     };
 
-    let shards = shards(free, home, demand, pooled_count);
+    let shards = shards(host, free, home, demand, pooled_count);
     let others = others(host, &shards.cores);
     Ok(Placement { shards, pooled_count, interrupts, housekeeping, clients, others })
 }
 
 impl Demand {
+    /// Raises the number of shards if some of them have to run on efficiency cores. The load is spread evenly, so the
+    /// slowest core limits every shard.
+    fn on_cores(self, usable: &[&Core], pooled_count: usize) -> Self {
+        let (fast, slow): (Vec<&Core>, Vec<&Core>) =
+            usable.iter().partition(|core| core.kind == CoreKind::Performance);
+        let fast_count = distinct(fast.iter().map(|core| core.physical)).len();
+        let speed = slow.iter().map(|core| core.speed).reduce(f64::min);
+        match speed.filter(|_| self.shards.saturating_add(pooled_count) > fast_count) {
+            Some(speed) => Self {
+                shards: (self.shards as f64 / speed).ceil() as usize,
+                reason: format!("{} An efficiency core counts as {speed:.1} cores.", self.reason),
+            },
+            None => self,
+        }
+    }
+
     /// Uses `--shards` if it is given. Otherwise, caps the shard count at the host's limits, such as its CPU quota. The
     /// number of cores is not taken into account here.
     fn bounded(mut self, host: &Host, wishes: &Wishes) -> Self {
@@ -262,19 +279,22 @@ fn take<'a>(free: &mut Vec<Physical<'a>>, count: usize, kept: usize) -> Vec<Phys
     free.drain(..count).collect()
 }
 
-fn is_far(core: &Core, home: Option<&Device>) -> bool {
-    home.is_some_and(|device| device.node != Some(core.node))
+/// The NUMA distance of a core from the device that the plan follows.
+fn distance(host: &Host, home: Option<&Device>, core: &Core) -> u32 {
+    home.and_then(|device| device.node).map_or(0, |node| host.topology.distance(node, core))
 }
 
 /// Chooses the best of the free cores. There must be more free cores than `pooled_count`.
 fn shards(
+    host: &Host,
     mut free: Vec<Physical<'_>>,
     home: Option<&Device>,
     demand: Demand,
     pooled_count: usize,
 ) -> Role {
-    let drawbacks =
-        |core: &Core| (!core.is_isolated, core.kind == CoreKind::Efficiency, is_far(core, home));
+    let drawbacks = |core: &Core| {
+        (!core.is_isolated, core.kind == CoreKind::Efficiency, distance(host, home, core))
+    };
     if free.len() <= pooled_count {
         // The host has too few physical cores, so a pool gets only an SMT sibling.
         free = free.into_iter().flatten().map(|core| vec![core]).collect();
@@ -305,7 +325,7 @@ fn shards(
     cores.extend(pooled);
 
     if let Some(device) = home
-        && !cores.iter().any(|core| is_far(core, home))
+        && cores.iter().all(|core| device.node == Some(core.node))
     {
         reason += &format!(" Shards stay on node {}, which has {}.", cores[0].node, device.name);
     }

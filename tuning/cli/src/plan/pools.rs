@@ -74,7 +74,8 @@ impl Planner<'_> {
             free = rest;
 
             document.section("[pools]");
-            let reason = format!("Only for topics that are created with `--pool {}`.", pool.name);
+            let reason =
+                format!("Only for topics that are created or moved with `--pool {}`.", pool.name);
             document.set("name", pool.name.as_str(), &reason);
             let reason =
                 format!("Pools take the end of `cores`. This one has {}.", text::cores(cores));

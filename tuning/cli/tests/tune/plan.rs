@@ -211,3 +211,71 @@ fn groups_and_clients_raise_the_limits_until_half_of_the_memory_is_planned() {
     budget_mib("--topic-partitions 30");
     assert_contains(&folder.read("layout.toml"), "WARNING: The topics have");
 }
+
+fn add_files(folder: &Folder, files: &[(String, String)]) {
+    let mut all = folder.recording();
+    all.extend(files.iter().cloned());
+    folder.write("host.toml", &toml::to_string(&all).unwrap());
+}
+
+/// Two sockets with four NUMA nodes of four cores each. A bond of two 25 Gbit/s cards is on node 5.
+fn two_sockets_with_bond(mode: &str) -> Folder {
+    let folder = Folder::of("amd-epyc");
+    folder.edit("host.toml", "isolated\" = \"8-31", "isolated\" = \"");
+    folder.edit("host.toml", "Cpus_allowed_list:\t0-7", "Cpus_allowed_list:\t0-31");
+
+    let mut files = Vec::new();
+    for node in 0..8 {
+        let distance = |other| {
+            if other == node {
+                "10"
+            } else if other / 4 == node / 4 {
+                "16"
+            } else {
+                "32"
+            }
+        };
+        let path = format!("sys/devices/system/node/node{node}");
+        files.push((format!("{path}/cpulist"), format!("{}-{}", 4 * node, 4 * node + 3)));
+        files.push((format!("{path}/distance"), Vec::from_iter((0..8).map(distance)).join(" ")));
+    }
+    let (card, bond) = ("sys/devices/pci0000:00/0000:00:03.0", "sys/devices/virtual/net/bond0");
+    files.push((format!("{card}/numa_node"), "5".into()));
+    files.push((format!("{bond}/bonding/mode"), mode.into()));
+    for name in ["ens3", "ens4"] {
+        files.push((format!("sys/class/net/{name}"), format!("-> {card}/net/{name}")));
+        files.push((format!("{card}/net/{name}/speed"), "25000".into()));
+        files.push((format!("{card}/net/{name}/master"), format!("-> {bond}")));
+    }
+    add_files(&folder, &files);
+    folder
+}
+
+#[test]
+fn shards_that_do_not_fit_the_node_of_the_card_stay_on_its_socket() {
+    let layout =
+        plan(&two_sockets_with_bond("802.3ad 4"), "--rate 200000 --batch-records 1 --pool fast=2");
+    let cores = layout["cores"].as_array().unwrap();
+    assert!(cores.len() >= 10 && cores.iter().all(|core| core.as_u64() >= Some(16)), "{cores:?}");
+}
+
+#[test]
+fn bond_has_the_speed_of_all_its_cards_unless_only_one_is_active() {
+    for (mode, percent) in [("802.3ad 4", 16), ("active-backup 1", 32)] {
+        let folder = two_sockets_with_bond(mode);
+        plan(&folder, "--rate 1000000 --nic bond0");
+        assert_contains(&folder.read("layout.toml"), &format!("about {percent} % of the network"));
+    }
+}
+
+#[test]
+fn efficiency_cores_count_by_their_capacity() {
+    let folder = Folder::of("arm-server");
+    let load = "--cores 0-15 --rate 50000 --batch-records 1";
+    assert_eq!(shard_count(&folder, load), 3);
+
+    let capacity = |core| (format!("sys/devices/system/cpu/cpu{core}/cpu_capacity"), "256".into());
+    add_files(&folder, &Vec::from_iter((2..16).map(capacity)));
+    assert_eq!(shard_count(&folder, load), 12);
+    assert_contains(&folder.read("layout.toml"), "about 38 % of the cores");
+}

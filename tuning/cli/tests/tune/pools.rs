@@ -67,12 +67,13 @@ fn two_cores_are_enough_for_one_pool_also_as_siblings() {
 
 #[test]
 fn quiet_producer_on_a_busy_shard_gets_a_pool_and_a_scenario_of_its_load() {
-    for (lane, advice) in [(3, "`lanes = [3]`"), (1, "bulk would come along")] {
+    for lane in [3, 1] {
         let folder = observed(&[
             shard(0, 90, &[topic("bulk", 1, 50_000), topic("ticks", lane, 300)]),
             shard(1, 20, &[topic("mail", 2, 100)]),
         ]);
         let output = printed(&folder, "plan");
+        let advice = "corelog topic move ticks --pool fast";
         for part in ["proposed for ticks: 300 records/s", advice, "--scenario layout.load.toml"] {
             assert_contains(&output, part);
         }
@@ -117,4 +118,38 @@ fn pool_of_a_running_cluster_is_kept_and_the_map_names_its_topics() {
     assert_contains(&printed(&folder, "map"), "1 1 2 quotes 60 % ticks 300");
     printed(&folder, "map --html page.html");
     assert_contains(&folder.read("page.html"), "<td>2</td><td>quotes</td>");
+}
+
+#[test]
+fn plan_is_for_the_recent_peak_and_warns_before_it_shrinks_a_broker() {
+    let idle_after = |busy_percent: u8| {
+        let mut shards = [0, 1].map(|number| shard(number, 1, &[topic("orders", 1, 4)]));
+        for shard in &mut shards {
+            shard["peak"] =
+                json!({ "busy_percent": busy_percent, "records_in": 2_500, "bytes_in": 250_000 });
+        }
+        observed(&shards)
+    };
+
+    let folder = idle_after(40);
+    assert!(!printed(&folder, "plan").contains("shrinks"));
+    let layout = folder.toml("layout.toml");
+    assert_eq!(layout["cores"], json!([1, 2]));
+    assert_eq!(layout["sizing"]["records_per_second"], 5_000);
+
+    assert_contains(
+        &printed(&idle_after(10), "plan"),
+        "shrinks the running broker from 2 shards to 1",
+    );
+}
+
+#[test]
+fn plan_repeats_the_move_that_separates_hot_partitions() {
+    let folder = Folder::of("numa-nvme");
+    let remark = "separate them with `corelog topic move a --partition 0 --to-lane 2`";
+    folder.write(
+        "top.json",
+        &json!({ "shards": [shard(0, 9, &[])], "uneven_load": remark }).to_string(),
+    );
+    assert_contains(&printed(&folder, "plan"), remark);
 }

@@ -339,7 +339,7 @@ impl ShardState {
                 // or rebuilt.
                 self.place_lanes(cx);
             }
-            Event::CoreSampled(sample) => self.recorder.on_core_sampled(cx.now.monotonic, sample),
+            Event::CoreSampled(sample) => self.on_core_sampled(cx, sample),
             Event::DriverCounted { counters } => self.driver_counters = counters,
             Event::Turn => self.on_turn(cx),
             Event::Woken => self.on_woken(cx),

@@ -22,6 +22,7 @@ use corelog_replica::Traffic;
 use super::ShardState;
 use crate::lanes::lane::{Lane, LaneState};
 use crate::step::effect::Effects;
+use crate::step::event::CoreSample;
 use crate::{Cx, Shard};
 
 /// The query for recent slow requests. Its window spans two observations, so each slow request is reported twice.
@@ -273,5 +274,18 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation)
             leader_end: lane.log().next_lsn(),
             durable_end: is_in_contact.then_some(follower.durable),
         });
+    }
+}
+
+impl ShardState {
+    pub(super) fn on_core_sampled(&mut self, cx: &Cx<'_>, sample: CoreSample) {
+        let now = cx.now.monotonic;
+        self.recorder.on_core_sampled(now, sample);
+        // A recovery uses the whole core, which says nothing about the load.
+        if self.lanes.iter().any(|lane| lane.state() == LaneState::Recovering) {
+            self.recorder.skip_peak();
+        } else {
+            self.recorder.track_peak(now, cx.counters.records_in, cx.counters.batch_bytes_in);
+        }
     }
 }

@@ -4,12 +4,14 @@
 //! - `slow_log`: the slowest requests, each with the disturbances that coincided with it.
 //! - `spans`: when the logs did background work.
 //! - `core_use`: the shard's share of its core, from the driver's samples.
+//! - `peak`: the highest load of the last hour.
 //! - `leaderless`: how long a lane had no leader.
 //!
 //! Recording allocates nothing. `corelog why-slow` turns the records into causes.
 
 mod core_use;
 mod histograms;
+mod peak;
 mod slow_log;
 mod spans;
 
@@ -20,6 +22,7 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{Disturbance, SlowOutcome, SlowRequests, SlowRequestsReply};
 use corelog_protocol::produce::StageTimes;
 use histograms::StageHistograms;
+use peak::{Load, Peak};
 use slow_log::{SlowEntry, SlowLog};
 use spans::Spans;
 
@@ -39,6 +42,7 @@ pub(crate) struct Recorder {
     histograms: StageHistograms,
     slowest: SlowLog,
     core: CoreUse,
+    peak: Peak,
     rolls: Spans,
     cleanings: Spans,
     /// Periods during which a connection was waiting for memory.
@@ -172,6 +176,17 @@ impl Recorder {
         }
     }
 
+    /// Leaves the time since the last sample out of the peak load.
+    pub fn skip_peak(&mut self) {
+        self.peak.skip();
+    }
+
+    /// Called after a core sample, with the shard's counters.
+    pub fn track_peak(&mut self, now: Monotonic, records_in: u64, bytes_in: u64) {
+        let busy_us = self.core.total.busy.0 / 1_000;
+        self.peak.on_sample(now, Load { busy_us, records_in, bytes_in });
+    }
+
     fn record_pause(&mut self, now: Monotonic, pause: Nanos) {
         if pause > Nanos(0) {
             let mut entry = SlowEntry::new(now, pause, SlowOutcome::Unread);
@@ -188,6 +203,7 @@ impl Recorder {
 
     pub fn each_counter(&self, mut visit: impl FnMut(&str, u64)) {
         self.core.each_counter(&mut visit);
+        self.peak.each_counter(&mut visit);
         self.histograms.each_counter(visit);
     }
 }
