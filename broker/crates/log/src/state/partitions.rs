@@ -398,3 +398,22 @@ impl Partitions {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoints_list_a_partition_that_has_moved_away_even_when_its_data_is_gone() {
+        let mut partitions = Partitions::default();
+        let (purged, moved) = (PartitionId(1), PartitionId(2));
+        partitions.ensure(purged);
+        partitions.delete(purged);
+        assert!(partitions.retire(moved) && !partitions.retire(moved));
+
+        let listed = Vec::from_iter(
+            partitions.states().iter().map(|state| (state.partition, state.deleted)),
+        );
+        assert_eq!(listed, [(moved.0, 1)]);
+    }
+}

@@ -282,25 +282,21 @@ fn evicted_records_move_and_the_old_lane_frees_its_objects() {
 }
 
 #[test]
-fn follower_with_old_metadata_does_not_serve_what_the_former_lane_has_cleaned() {
+fn follower_with_old_metadata_stops_serving_a_partition_that_has_left_its_lane() {
     let mut scene = Scene::new();
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     scene.write(&mut producer, partition, "aborted");
     scene.abort(&mut producer);
-    let stale = (0..3).find(|broker| Some(*broker) != scene.cluster.metadata_leader()).unwrap();
+    let (stale, neighbour) = (0, scene.create(&topic_create("u", 3))[1]);
+    // A restarted broker knows that a metadata entry is committed only if another one has followed it.
+    scene.create(&topic_create("later", 3));
     scene.fail_over(stale);
 
     scene.move_partition();
-    let erase = Operation::Erase { lanes: vec![SOURCE] };
-    scene.administer(&Operate { operation: erase, check_only: false, timeout_ms: 0 });
-    let filler = scene.create(&topic_create("filler", 3))[1];
-    for _ in 0..3 {
-        scene.fill_segment(filler);
-        scene.pass(Nanos::from_secs(10));
-    }
-
+    scene.produce(neighbour, "neighbour");
     scene.cluster.withhold(move |said| said.to == stale && said.kind == FrameKind::PeerMetadata);
     scene.restart(stale);
+    assert_eq!(scene.read_at(stale, neighbour).values, ["neighbour"]);
     let asked = scene.ask(stale, &fetch_committed(partition, 0, 0));
     let reply = FetchReply::decode(&scene.wait(asked).unwrap().control).unwrap();
     assert_eq!(reply.partitions[0].error, Some(ErrorCode::NotLeader));
