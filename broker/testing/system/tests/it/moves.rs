@@ -89,8 +89,11 @@ fn applications_run_through_twenty_moves_without_an_error() -> Result<()> {
             let group = scope.spawn(|| consume(&connect()?, is_writing));
             let worker = scope.spawn(|| work(&connect()?, &jobs, is_writing));
 
-            let moved = (0..MOVES)
-                .try_for_each(|_| TOPICS.iter().try_for_each(|topic| move_on(&admin, topic)));
+            let moved = (0..MOVES).try_for_each(|_| {
+                // Gives each move new records to copy.
+                thread::sleep(Duration::from_millis(300));
+                TOPICS.iter().try_for_each(|topic| move_on(&admin, topic))
+            });
             is_moving.store(false, Ordering::Relaxed);
             let (count, committed, counts) =
                 (os::join(numbers), os::join(transfers), others.map(os::join));
