@@ -100,6 +100,10 @@ impl Retainer {
         !self.wanted.is_empty()
     }
 
+    pub fn is_wanted(&self, partition: PartitionId) -> bool {
+        self.wanted.contains_key(&partition)
+    }
+
     /// Clears the wanted log start offsets, because they have been appended or because this replica is not the leader.
     pub fn clear_wanted(&mut self) {
         self.wanted.clear();

@@ -49,6 +49,11 @@ impl Log {
         partition.is_some_and(|known| known.restorable_start().max(from) < known.log_start)
     }
 
+    /// Whether a higher log start offset has been chosen for the partition, but is not in the log yet.
+    pub fn has_pending_log_start(&self, partition: PartitionId) -> bool {
+        self.retention.is_wanted(partition)
+    }
+
     /// The state that recognizes the retries of writes to these partitions, which must be sorted.
     pub fn handover(&self, partitions: &[PartitionId]) -> Handover {
         let is_moving = |partition| partitions.binary_search(&partition).is_ok();

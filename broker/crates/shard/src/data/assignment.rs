@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use corelog_controller::moves::Move;
 use corelog_controller::{State, Topic};
 use corelog_protocol::ids::{LaneId, PartitionId, TopicId};
 
@@ -55,6 +56,26 @@ impl Assignment<'_> {
             (_, Some(topic)) => self.open_partitions(cx, topic, is_live.is_some()),
             (Some(purged), None) => self.delete_from_logs(purged),
             (None, None) => {}
+        }
+    }
+
+    /// Pauses the retention of partitions whose move has been sealed since the `old` metadata, and resumes it after the seal.
+    pub fn follow_seals(&mut self, cx: &Cx<'_>, old: &State) {
+        let new = cx.view.state();
+        for (with, without) in [(old, new), (new, old)] {
+            let is_changed = |running: &&Move| {
+                running.is_sealed() && !without.moves().get(running.id).is_some_and(Move::is_sealed)
+            };
+            for Move { route, .. } in with.moves().started().filter(is_changed) {
+                for &partition in &route.partitions {
+                    let Some(topic) = new.stored_topic_of(partition) else { continue };
+                    let owner =
+                        topic.assignment(partition).and_then(|it| self.lanes.index_of(it.lane));
+                    if let Some(lane) = owner {
+                        open_in_log(self.lanes[lane].log_mut(), new, partition, topic);
+                    }
+                }
+            }
         }
     }
 

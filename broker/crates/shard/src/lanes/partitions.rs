@@ -298,7 +298,11 @@ pub(crate) fn open_in_log(log: &mut Log, metadata: &State, partition: PartitionI
     }
 
     let TopicSettings { retention_ms, retention_bytes, cleanup, .. } = topic.settings;
-    log.open_partition(partition, Retention { age_ms: retention_ms, bytes: retention_bytes });
+    let retention = Retention { age_ms: retention_ms, bytes: retention_bytes };
+    // Retention pauses while a move is sealed. The target would not learn of it, so the log start offset would go back.
+    let is_sealed = metadata.moves().started_for(partition).is_some_and(|it| it.is_sealed());
+    let unlimited = Retention { age_ms: None, bytes: None };
+    log.open_partition(partition, if is_sealed { unlimited } else { retention });
     if is_state_topic(&topic.name) {
         log.set_holds_state(partition);
     }

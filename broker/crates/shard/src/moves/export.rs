@@ -142,7 +142,13 @@ impl Export {
             let awaited = self.awaited_writes.get_or_insert_with(|| writes.clone());
             writes.iter().any(|write| awaited.contains(write))
         };
-        if self.trailer.is_none() && lane.transaction_in(route).is_none() && !has_atomic_write() {
+        let is_trimming =
+            || route.partitions.iter().any(|id| lane.log().has_pending_log_start(*id));
+        if self.trailer.is_none()
+            && lane.transaction_in(route).is_none()
+            && !has_atomic_write()
+            && !is_trimming()
+        {
             let log = lane.log_mut();
             let jumps_of = |&partition: &PartitionId| {
                 log.jumps(partition).iter().map(move |it| Jump {

@@ -132,6 +132,7 @@ impl ShardState {
                 }
             }
         }
+        self.assignment().follow_seals(cx, old.state());
         self.apply_view_to_lanes(cx, &lanes);
         self.groups.on_view(&new, cx.now.monotonic);
         self.coordinators.on_view(&new, cx.now.monotonic);

@@ -164,6 +164,32 @@ fn records_from_a_lane_whose_clock_is_behind_do_not_expire_early() {
 }
 
 #[test]
+fn retention_pauses_while_a_move_is_sealed_and_resumes_however_the_seal_ends() {
+    for is_switched in [true, false] {
+        let settings = TopicSettings { retention_ms: Some(10_000), ..TopicSettings::unlimited(3) };
+        let mut scene = Scene::with(settings, |_| {});
+        let partition = scene.partitions[1];
+        let log_start = |scene: &mut Scene| {
+            let reply = scene.call(partition, &fetch_committed(partition, 1, 0)).unwrap();
+            FetchReply::decode(&reply.control).unwrap().partitions[0].log_start.0
+        };
+        scene.produce(partition, "old");
+        let running = scene.start_move();
+        scene.seal(running, 1);
+        let exported = scene.export(running, 1);
+
+        scene.pass(Nanos::from_secs(25));
+        assert_eq!(log_start(&mut scene), 0, "the handover in transit says 0");
+        if is_switched {
+            scene.import(running, exported.chunk).unwrap();
+        }
+        scene.pass(Nanos::from_secs(60));
+        assert_eq!(scene.lane_of(partition), if is_switched { TARGET } else { SOURCE });
+        assert_eq!(log_start(&mut scene), 1);
+    }
+}
+
+#[test]
 fn retry_of_a_batch_from_the_old_lane_is_acknowledged_at_its_offset_also_after_a_failover() {
     let mut scene = Scene::new();
     let partition = scene.partitions[1];
