@@ -150,14 +150,19 @@ class Corelog(Cluster):
     def inner_ports(self, number):
         return [self.inner_port(number)]
 
+    def _lanes(self):
+        # The exit code tells the cluster's health, and a busy host's disk may be reported as slow.
+        status = self.native("cluster", "status", "--all", "--json", may_fail=True)
+        return [lane["lane"] for lane in json.loads(status)["lanes"]]
+
     def transfer_leaders(self, chance):
         """Gives each lane a random leader."""
-        for lane in json.loads(self.native("cluster", "status", "--all", "--json"))["lanes"]:
-            self.native("cluster", "transfer", "--lane", lane["lane"], "--to", chance.choice(self.numbers))
+        for lane in self._lanes():
+            self.native("cluster", "transfer", "--lane", lane, "--to", chance.choice(self.numbers))
 
     def move_partition(self, topic, partition, chance):
         """Moves a partition to a random lane, unless it has been in all of them."""
-        lanes = [lane["lane"] for lane in json.loads(self.native("cluster", "status", "--all", "--json"))["lanes"]]
+        lanes = self._lanes()
         for lane in chance.sample(lanes, len(lanes)):
             try:
                 if json.loads(self.native("topic", "move", topic, "--partition", partition, "--to-lane", lane, "--json"))["moved"]:
@@ -201,12 +206,12 @@ class Corelog(Cluster):
     def command(self, number):
         return [self._corelogd, "--config", self.settings_file(number)]
 
-    def native(self, *arguments, stdin="", number=1):
+    def native(self, *arguments, stdin="", number=1, may_fail=False):
         """Runs the command `corelog`, and returns its output."""
         env = {"CORELOG_BROKER": f"127.0.0.1:{self.inner_port(number)}"}
         if self.layout.secure:
             env["CORELOG_PROFILE"] = str(self._keys / "admin.profile")
-        return processes.run([self._corelogd.with_name("corelog"), *arguments], stdin, env)
+        return processes.run([self._corelogd.with_name("corelog"), *arguments], stdin, env, may_fail=may_fail)
 
 
 class Kafka(Cluster):
