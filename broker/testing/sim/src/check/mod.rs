@@ -226,11 +226,13 @@ impl Checks {
         }
         self.acks += 1;
         let placed = Placed { partition, base_offset: ack.base_offset, record_count, body_crc };
-        // A partition's new lane acknowledges the retry of a batch that its former lane has committed.
-        let is_former = |(lane, ..): &(u32, u64, disks::Id)| {
-            self.commits.expired.state().is_former_lane(partition, LaneId(*lane))
+        // A partition's new lane acknowledges the retry of a batch that its former lane has committed. A damaged medium
+        // may have lost that original since it was copied.
+        let is_original = |(lane, lsn, id): (u32, u64, disks::Id)| {
+            self.commits.expired.state().is_former_lane(partition, LaneId(lane))
+                && (self.commits.has(lane, lsn, id) || self.disks.is_damaged)
         };
-        if self.find_committed(&placed).filter(is_former).is_some() {
+        if self.disks.find_all(&placed).any(is_original) {
             counts.one("retries acknowledged after a move");
             return Ok(());
         }
@@ -320,7 +322,13 @@ impl Checks {
                 record_count: batch.view.header().offsets,
                 body_crc: batch.view.stored_crc(),
             };
-            let in_epoch = self.disks.find(&placed, Epoch(u64::try_from(batch.leader_epoch).ok()?));
+            // The target of a running move may have a copy, and its epoch may have the same number.
+            let wanted = (assignment.lane.0, u64::try_from(batch.leader_epoch).ok()?);
+            let in_epoch = self
+                .disks
+                .find_all(&placed)
+                .filter(|(lane, _, id)| (*lane, id.epoch) == wanted)
+                .last();
             // The batches of a moved partition are served with an epoch that no log has.
             if assignment.epoch_base > 0 { self.find_committed(&placed) } else { in_epoch }
         };
