@@ -252,7 +252,8 @@ pub enum Bug {
     /// A lane accepts writes to a partition that it is handing over. Checked by `check/history.rs` (I39): an
     /// acknowledged record is still there after its partition has moved.
     SealedPartitionWritten,
-    /// A restarted broker serves a single-replica lane before it knows that a seal was committed. Checked like the above.
+    /// A restarted broker serves a single-replica lane before it knows that a seal was committed. Seeds rarely get
+    /// there, so a scenario checks it.
     SealForgottenAtRestart,
     /// A move leaves the producer entries behind. Checked by `check/history.rs` (I6): a retry is stored only once.
     ProducersNotMoved,
@@ -381,12 +382,8 @@ impl Bug {
         &[Bug::ExpiredRecordSent, Bug::StoredBatchFenced, Bug::MatchingOffsetRefused];
 
     /// Bugs in the moves of partitions, caught by the simulator with `--moves`.
-    pub const MOVES: &[Bug] = &[
-        Bug::SealedPartitionWritten,
-        Bug::SealForgottenAtRestart,
-        Bug::ProducersNotMoved,
-        Bug::AbortedRecordsMoved,
-    ];
+    pub const MOVES: &[Bug] =
+        &[Bug::SealedPartitionWritten, Bug::ProducersNotMoved, Bug::AbortedRecordsMoved];
 
     /// Bugs that the single-broker simulator must catch.
     pub const ONE_BROKER: &[Bug] = &[

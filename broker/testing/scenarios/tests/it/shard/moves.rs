@@ -2,8 +2,8 @@
 //! hand, and let things happen in between.
 
 use corelog_base::io::time::Nanos;
+use corelog_base::planted::{self, Bug};
 use corelog_health::report::Fault;
-use corelog_protocol::ErrorCode;
 use corelog_protocol::entry::Entries;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, PartitionId, ProducerId};
@@ -11,8 +11,10 @@ use corelog_protocol::message::{
     FetchReply, Message, MoveAction, MoveAdvance, MoveExport, MoveExportReply, MoveImport,
     MoveImportReply, MovePlan, MovePlanReply, MovePosition, Operate, Operation, TopicSettings,
 };
+use corelog_protocol::{Durability, ErrorCode};
 use corelog_restore::PointChoice;
-use corelog_sim::scene::{Frame, topic_create};
+use corelog_sim::cluster::number;
+use corelog_sim::scene::{Frame, produce, topic_create};
 
 use super::transactions::producer::builder_of;
 use super::transactions::queues::REDELIVERY;
@@ -187,6 +189,40 @@ fn retention_pauses_while_a_move_is_sealed_and_resumes_however_the_seal_ends() {
         assert_eq!(scene.lane_of(partition), if is_switched { TARGET } else { SOURCE });
         assert_eq!(log_start(&mut scene), 1);
     }
+}
+
+/// Returns whether the only replica of the source accepts a write after a restart, if it knew of a seal before.
+fn is_seal_forgotten_at_restart() -> bool {
+    let mut scene = Scene::new();
+    let partition = scene.partitions[1];
+    let owner = scene.leader(partition);
+    let operation = Operation::Replace { lane: SOURCE, replicas: vec![number(owner)] };
+    scene.administer(&Operate { operation, check_only: false, timeout_ms: 0 });
+    scene.pass(Nanos::from_secs(10));
+    assert_eq!(scene.cluster.shard(owner).view().state().lane(SOURCE).unwrap().replicas.len(), 1);
+    let running = scene.start_move();
+    scene.produce(partition, "before");
+    scene.seal(running, 1);
+    assert!(scene.export(running, 1).has_handover);
+
+    // No metadata entry has followed the seal, so the restarted broker does not know that it is committed.
+    scene.cluster.kill(owner);
+    scene.cluster.withhold(move |said| said.to == owner && said.kind == FrameKind::PeerMetadata);
+    scene.restart(owner);
+    let world = scene.cluster.world(owner);
+    let client = world.client(0);
+    world.send(
+        client,
+        &produce(partition, Durability::QuorumDurable, 1, builder_of(&["late"]).finish()),
+    );
+    scene.pass(Nanos::from_secs(1));
+    scene.cluster.world(owner).take(client).iter().any(|reply| reply.kind != FrameKind::Error)
+}
+
+#[test]
+fn only_replica_of_the_source_does_not_forget_a_seal_at_a_restart() {
+    assert!(!is_seal_forgotten_at_restart());
+    assert!(planted::with(Bug::SealForgottenAtRestart, is_seal_forgotten_at_restart));
 }
 
 #[test]
