@@ -16,6 +16,9 @@ pub struct Arguments {
     /// Length of each measurement
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
+    /// Number of bare servers that store each batch. A batch is acknowledged once a majority has it
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=9))]
+    replicas: u8,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -23,7 +26,8 @@ pub struct Arguments {
 
 /// Measures everything once, and prints a table or JSON.
 pub fn report(arguments: &Arguments, folder: &Path) -> Result<()> {
-    let options = Options::seconds(arguments.seconds);
+    let options =
+        Options { replicas: arguments.replicas.into(), ..Options::seconds(arguments.seconds) };
     let all = Watch::start();
     if !arguments.json {
         println!("{}", conditions::machine());

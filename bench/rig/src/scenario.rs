@@ -286,6 +286,13 @@ impl Default for Bounds {
     }
 }
 
+impl Brokers {
+    /// The replication factor of the run's topics. It is at most 3, which is the default for a Corelog lane.
+    pub fn replicas(&self) -> usize {
+        self.count.min(3)
+    }
+}
+
 impl Records {
     /// The names and values of [`Self::client`].
     pub fn client_settings(&self) -> impl Iterator<Item = (&str, String)> {

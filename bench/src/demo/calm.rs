@@ -51,11 +51,12 @@ impl Length {
     pub const QUICK: Self = Self { rounds: 1, seconds: 0.2, bytes_max: 32 << 20 };
 }
 
-/// One metric, measured for the baseline, for one broker, and for three brokers on the same disk.
+/// One metric, measured for one broker and for three brokers on the same disk, each with its own baseline.
 #[derive(Clone, Copy, Debug)]
 pub struct Compared {
-    pub machine: f64,
+    pub baseline_of_one: f64,
     pub one: f64,
+    pub baseline_of_three: f64,
     pub three: f64,
 }
 
@@ -80,8 +81,9 @@ impl Compared {
     fn median(rounds: &[Self]) -> Self {
         let of = |figure: fn(&Self) -> f64| median(rounds.iter().map(figure).collect());
         Self {
-            machine: of(|round| round.machine),
+            baseline_of_one: of(|round| round.baseline_of_one),
             one: of(|round| round.one),
+            baseline_of_three: of(|round| round.baseline_of_three),
             three: of(|round| round.three),
         }
     }
@@ -89,8 +91,8 @@ impl Compared {
 
 /// Creates `folder` for the data, and removes it afterwards.
 pub fn measure(folder: &Path, length: Length, screen: &Screen) -> Result<Figures> {
-    // One step for startup, and nine measurements per round.
-    screen.begin_part(1 + length.rounds * 9);
+    // One step for startup, and eleven measurements per round.
+    screen.begin_part(1 + length.rounds * 11);
     screen.step("starting one broker, and a cluster of three");
     std::fs::create_dir_all(folder)?;
     let figures = measure_in(folder, length, screen)?;
@@ -121,13 +123,22 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
         let mut p99 = Vec::new();
         for _ in 0..length.rounds {
             let name = shape.name;
-            screen.step(&format!("{name}: the baseline"));
-            let machine = baseline::run_loop(folder, Mode::Durable, shape, &options)?;
+            let bare = |step: &str, replicas: usize| {
+                screen.step(&format!("{name}: {step}"));
+                baseline::run_loop(folder, Mode::Durable, shape, &Options { replicas, ..options })
+            };
+            let bare_one = bare("one bare server", 1)?;
             let one = send(&format!("{name}: one broker"), &one, shape, options.span)?;
+            let bare_three = bare("three bare servers", BROKERS)?;
             let three = send(&format!("{name}: three brokers"), &three, shape, options.span)?;
             let at = |quantile| {
                 let nanos = |outcome: &Outcome| outcome.latencies.at(quantile) as f64;
-                Compared { machine: nanos(&machine), one: nanos(&one), three: nanos(&three) }
+                Compared {
+                    baseline_of_one: nanos(&bare_one),
+                    one: nanos(&one),
+                    baseline_of_three: nanos(&bare_three),
+                    three: nanos(&three),
+                }
             };
             p50.push(at(0.5));
             p99.push(at(0.99));
@@ -150,7 +161,9 @@ fn measure_in(folder: &Path, length: Length, screen: &Screen) -> Result<Figures>
         let rate = |outcome: Outcome| outcome.value_bytes as f64 / outcome.seconds;
         let one = rate(send("highest rate: one broker", &one, &BATCHES, span)?);
         let three = rate(send("highest rate: three brokers", &three, &BATCHES, span)?);
-        rates.push(Compared { machine, one, three });
+        // All replicas share the disk.
+        let baseline_of_three = machine / BROKERS as f64;
+        rates.push(Compared { baseline_of_one: machine, one, baseline_of_three, three });
     }
     Ok(Figures {
         lone,

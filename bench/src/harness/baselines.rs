@@ -1,6 +1,5 @@
 //! The baseline, which is measured just before a run. It consists of the best performance of each machine component,
-//! and the bare loop's performance under the same load. Reports show every result as a ratio to one of these
-//! measurements.
+//! and the bare loop's performance under the same load. Reports compare the results with the latter.
 
 use std::hint::black_box;
 use std::io::{Read, Write};
@@ -67,7 +66,7 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<B
 
     // The broker is idle during these measurements. Ctrl-C takes effect between the long measurements.
     let folder = session.folder();
-    let options = options(session, seconds);
+    let options = options(scenario, session, seconds);
     let device = baseline::disk::run(folder, &options)?;
     session.check_interrupt()?;
 
@@ -94,7 +93,7 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<B
             u64::from(target[0])
         }),
         same_load: BareLoop {
-            load: describe(&shape, mode),
+            load: describe(&shape, mode, options.replicas),
             per_second: loaded.records_per_second(),
             latency: loaded.latencies.summary(),
             curve: curve(&loaded.latencies),
@@ -106,14 +105,18 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<B
 /// Measures only the bare loop under the scenario's load. The measurement lasts as long as the scenario's measured
 /// period.
 pub fn bare_loop(scenario: &Scenario, session: &Session) -> Result<Quantiles> {
-    let options = options(session, scenario.seconds - scenario.warm_up_seconds);
+    let options = options(scenario, session, scenario.seconds - scenario.warm_up_seconds);
     let loaded = baseline::run_loop(session.folder(), mode(scenario), &shape(scenario), &options)?;
     Ok(loaded.latencies.summary())
 }
 
-fn options(session: &Session, seconds: f64) -> Options {
+fn options(scenario: &Scenario, session: &Session, seconds: f64) -> Options {
     let mut options = Options::seconds(seconds);
     options.file_bytes = 64 << 20;
+    // At the other levels, an acknowledgment does not wait for any follower.
+    if scenario.records.level.is_quorum() {
+        options.replicas = scenario.broker.replicas();
+    }
     // A scenario may configure its brokers to use threads even though the host has io_uring.
     if session.io_backend == Some(IoBackend::Threads) {
         options.backend = IoBackend::Threads;
@@ -148,12 +151,16 @@ fn shape(scenario: &Scenario) -> Shape {
     }
 }
 
-fn describe(shape: &Shape, mode: Mode) -> String {
+fn describe(shape: &Shape, mode: Mode, replicas: usize) -> String {
     let pace = match shape.pace {
         Pace::InFlight(depth) => format!("{depth} in flight"),
         Pace::PerSecond(rate) => format!("{rate:.0}/s"),
     };
-    format!("{pace} of {} B, one to a batch, {}", shape.record_bytes, mode.name())
+    let quorum = match replicas {
+        1 => String::new(),
+        _ => format!(" on a majority of {replicas} replicas"),
+    };
+    format!("{pace} of {} B, one per batch, {}{quorum}", shape.record_bytes, mode.name())
 }
 
 /// Returns pairs of quantile and latency, for a series of quantiles that approach 1.

@@ -495,6 +495,7 @@ fn shards(measured: &Measured) -> Vec<Shard> {
     list.collect()
 }
 
+/// Compares the run with the bare loop under the same load. All rows use that one baseline, so that they agree.
 fn ratios(scenario: &Scenario, figures: &Figures, baseline: &Baseline) -> Vec<Ratio> {
     // Report no ratios if nothing was acknowledged. A rejection needs no fsync, so a broker that rejects every record
     // would beat the baseline.
@@ -502,73 +503,30 @@ fn ratios(scenario: &Scenario, figures: &Figures, baseline: &Baseline) -> Vec<Ra
         return Vec::new();
     }
 
-    let ratio =
-        |what: &str, value: f64, bound: f64, of: &str, show: &dyn Fn(f64) -> String| Ratio {
-            what: what.into(),
-            value: show(value),
-            baseline: show(bound),
-            of: of.into(),
-            ratio: value / bound.max(1e-9),
-        };
-    let time = |what, value: u64, bound: u64, of: &str| {
-        ratio(what, value as f64, bound.max(1) as f64, of, &|nanos| show(nanos as u64))
+    let bare = &baseline.same_load;
+    let row = |what: String, value: f64, of_baseline: f64, show: fn(f64) -> String| Ratio {
+        what,
+        value: show(value),
+        baseline: show(of_baseline),
+        of: format!("the bare loop, {}", bare.load),
+        ratio: value / of_baseline.max(1e-9),
     };
-    let rate = |what, value, bound, unit, of| {
-        ratio(what, value, bound, of, &|value| format!("{} {unit}", with_two_digits(value)))
+
+    let Some(response) = &figures.response else {
+        let show_rate = |rate| format!("{} /s", with_two_digits(rate));
+        return vec![row("throughput".into(), figures.per_second, bare.per_second, show_rate)];
     };
-    let mut ratios = Vec::new();
-    let (level, round_trip) = (scenario.records.level, baseline.round_trip.p50);
-    // The bare loop has no followers. Followers fsync in parallel with their leader, but add one round trip.
-    let (replication, plus) = match scenario.broker.count > 1 && level.is_quorum() {
-        true => (round_trip, ", plus one round trip to a follower"),
-        false => (0, ""),
+    let mut quantiles = vec![("p50", response.p50, bare.latency.p50)];
+    // In a run with faults, the tail latency includes the pauses that the faults cause. The baseline has no such pauses.
+    if scenario.faults.is_empty() {
+        quantiles.push(("p99", response.p99, bare.latency.p99));
+        quantiles.push(("p99.9", response.p999, bare.latency.p999));
+    }
+    let time = |(name, nanos, bare_nanos): (&str, u64, u64)| {
+        let what = format!("response time {name}");
+        row(what, nanos as f64, bare_nanos.max(1) as f64, |nanos| show(nanos as u64))
     };
-    let bare = baseline.same_load.latency;
-    let same_load = format!("the bare loop, {}", baseline.same_load.load);
-    let replicated = format!("{same_load}{plus}");
-    if let Some(response) = &figures.response {
-        ratios.push(time("response time p50", response.p50, bare.p50 + replication, &replicated));
-        // In a run with faults, the tail latency includes the pauses that the faults cause. The baseline has no such
-        // pauses.
-        if scenario.faults.is_empty() {
-            ratios.extend([
-                time("response time p99", response.p99, bare.p99 + replication, &replicated),
-                time("response time p99.9", response.p999, bare.p999 + replication, &replicated),
-            ]);
-        }
-    }
-    let (least, of) = match level.is_durable() {
-        true => (round_trip + baseline.commit.p50, "one round trip and one flushed block"),
-        false => (round_trip, "one round trip"),
-    };
-    let (least, of) = (least + replication, &format!("{of}{plus}, p50"));
-    ratios.push(time("service time p50", figures.service.p50, least, of));
-    if let Some(end_to_end) = &figures.end_to_end {
-        let of = "the same and half a round trip, p50";
-        ratios.push(time("producer to reader p50", end_to_end.p50, least + round_trip / 2, of));
-    }
-    // A rate that was fixed by the schedule says nothing about the broker.
-    if scenario.schedule.is_open() && figures.unsent == 0 {
-        return ratios;
-    }
-    let (per_second, megabytes) = (figures.per_second, figures.megabytes_per_second);
-    if !scenario.schedule.is_open() {
-        let of_baseline = baseline.same_load.per_second;
-        ratios.push(rate("throughput", per_second, of_baseline, "/s", &same_load));
-    }
-    let capacity = "the bare loop's capacity, one record to a batch";
-    ratios.extend([
-        rate("throughput", per_second, baseline.capacity, "/s", capacity),
-        rate(
-            "disk bandwidth",
-            megabytes,
-            baseline.sequential_write / 1e6,
-            "MB/s",
-            "sequential writes",
-        ),
-        rate("network bandwidth", megabytes, baseline.stream / 1e6, "MB/s", "a loopback stream"),
-    ]);
-    ratios
+    quantiles.into_iter().map(time).collect()
 }
 
 #[cfg(test)]
@@ -635,15 +593,25 @@ mod tests {
     }
 
     #[test]
-    fn replicated_run_at_a_fixed_rate_has_only_ratios_that_mean_something() {
+    fn run_with_a_fault_is_compared_with_the_baseline_only_by_its_median() {
         let Outcome { scenario, figures, baseline, .. } = run_with_a_kill();
-        let baseline = baseline.unwrap();
-        let rows = ratios(&scenario, &figures, &baseline);
-        assert!(rows.iter().all(|row| row.what.ends_with("p50")), "{rows:?}");
-        assert_eq!(
-            rows[0].baseline,
-            show(baseline.same_load.latency.p50 + baseline.round_trip.p50)
-        );
+        let rows = ratios(&scenario, &figures, &baseline.unwrap());
+        assert_eq!(Vec::from_iter(rows.iter().map(|row| &row.what)), ["response time p50"]);
         assert_eq!([0.003_41, 0.4, 12.3].map(with_two_digits), ["0.0034", "0.40", "12"]);
+    }
+
+    #[test]
+    fn ratios_agree_with_each_other_when_a_busy_host_slows_broker_and_baseline_alike() {
+        let Outcome { mut scenario, mut figures, baseline, .. } = run_with_a_kill();
+        scenario.faults.clear();
+        let mut baseline = baseline.unwrap();
+        let [bare, broker] = [12_000_000, 24_000_000];
+        baseline.same_load.latency = Quantiles { p50: bare, p99: bare, p999: bare, max: bare };
+        figures.service = Spread { p50: broker, p99: broker, p999: broker, ..Spread::default() };
+        figures.response = Some(figures.service.clone());
+        figures.end_to_end = Some(figures.service.clone());
+
+        let rows = ratios(&scenario, &figures, &baseline);
+        assert_eq!(Vec::from_iter(rows.iter().map(|row| row.ratio)), [2.0; 3]);
     }
 }

@@ -38,7 +38,7 @@ pub fn render(outcome: &Outcome) -> String {
         text += &format!("\n{CLOSED}\n");
     }
     if !outcome.ratios.is_empty() {
-        text += &format!("\n{}", ratios(outcome));
+        text += &format!("\n{}{}\n", ratios(outcome), baseline(outcome));
     }
     if !outcome.resources.is_empty() {
         text += &format!("\n{}", resources(outcome));
@@ -73,13 +73,18 @@ pub fn times(outcome: &Outcome) -> Table {
 
 /// The run's results alongside the baseline's.
 pub fn ratios(outcome: &Outcome) -> Table {
-    let mut table =
-        Table::new("beside the baseline of the same run | result | baseline | ratio | baseline is");
-    for Ratio { what, value, baseline, of, ratio } in outcome.ratios.iter().cloned() {
+    let mut table = Table::new("compared with the baseline | result | baseline | ratio");
+    for Ratio { what, value, baseline, ratio, .. } in outcome.ratios.iter().cloned() {
         let shown = if ratio < 0.1 { with_two_digits(ratio) } else { format!("{ratio:.2}") };
-        table.row([what, value, baseline, shown, of]);
+        table.row([what, value, baseline, shown]);
     }
     table
+}
+
+/// Says what the baseline in the table of [`ratios`] is.
+pub fn baseline(outcome: &Outcome) -> String {
+    let load = outcome.baseline.as_ref().map_or("", |baseline| &baseline.same_load.load);
+    format!("The baseline is a bare server, measured just before the run: {load}.")
 }
 
 /// The peak values across all brokers in each period of a long run.

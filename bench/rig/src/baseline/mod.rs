@@ -4,7 +4,8 @@
 //!
 //! [`echo`] measures a round trip, and [`disk`] measures the device. [`run_loop`] is a bare loop on one core that
 //! receives batches, validates them, copies them once, writes them in groups and acknowledges them. It has no topics,
-//! offsets, limits, retention or recovery, so the ratio shows what those cost.
+//! offsets, limits, retention or recovery, so the ratio shows what those cost. With [`Options::replicas`] above 1, it
+//! also forwards the batches to bare followers, and waits for a majority.
 
 pub mod disk;
 pub mod echo;
@@ -12,7 +13,8 @@ mod ring;
 mod server;
 mod write_groups;
 
-use std::net::TcpListener;
+use std::fs;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -55,6 +57,8 @@ pub struct Options {
     /// Size of the log file. The loop wraps around at its end.
     pub file_bytes: u64,
     pub cores: Cores,
+    /// Number of servers that store each batch, including the leader. Each has its own thread and file.
+    pub replicas: usize,
 }
 
 impl Options {
@@ -62,7 +66,8 @@ impl Options {
         let measured = Duration::from_secs_f64(seconds);
         let warm_up = (measured / 4).min(Duration::from_millis(500));
         let span = Span { warm_up, measured };
-        Self { backend: io::backend(), span, file_bytes: FILE_BYTES, cores: Cores::choose() }
+        let cores = Cores::choose();
+        Self { backend: io::backend(), span, file_bytes: FILE_BYTES, cores, replicas: 1 }
     }
 }
 
@@ -78,22 +83,53 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
     };
     let connections = shape.connections;
     let options = *options;
-    let server = Pinned::start(options.cores.broker, move || {
-        server::serve(&listener, connections, &file, mode, &options)
+    let followers =
+        (1..options.replicas).map(|number| start_follower(folder, number, mode, options));
+    let (sockets, followers): (Vec<_>, Vec<_>) = followers.collect::<Result<_>>()?;
+    let leader = Pinned::start(options.cores.broker, move || {
+        server::lead(&listener, connections, &sockets, &file, mode, &options)
     });
 
     let outcome = load::run_beside(shape, &target, options.span, options.cores.load);
+    let join = || [leader].into_iter().chain(followers).try_for_each(Pinned::join);
     if let Err(error) = &outcome {
-        // The server may still be waiting for the load to connect. To stop the server, open a connection and send no
-        // hello. The failure may have started in the load or in the server, so report both errors.
-        _ = std::net::TcpStream::connect(target.address);
-        server.join().with_context(|| {
+        // The leader may still be waiting for the load to connect. To stop it, open a connection and send no hello.
+        // The failure may have started in the load or in a server, so report both errors.
+        _ = TcpStream::connect(target.address);
+        join().with_context(|| {
             format!("the baseline's load failed ({error:#}), and its server too")
         })?;
     } else {
-        server.join()?;
+        join()?;
     }
     outcome
+}
+
+/// Starts a follower on the core that the broker with this index would get. Returns the leader's connection to it.
+fn start_follower(
+    folder: &Path,
+    number: usize,
+    mode: Mode,
+    options: Options,
+) -> Result<(TcpStream, Pinned<()>)> {
+    let folder = folder.join(format!("baseline-follower-{number}"));
+    fs::create_dir_all(&folder)?;
+    let file = disk::open(&folder, options.file_bytes)?;
+
+    let (leader_end, follower_end) = socket_pair()?;
+    let core = all_cores().iter().copied().cycle().nth(number).unwrap_or(0);
+    let follower = Pinned::start(core, move || server::follow(follower_end, &file, mode, &options));
+    Ok((leader_end, follower))
+}
+
+/// Both ends of a TCP connection over loopback, with Nagle's algorithm turned off.
+fn socket_pair() -> Result<(TcpStream, TcpStream)> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let client = TcpStream::connect(listener.local_addr()?)?;
+    let (server, _) = listener.accept()?;
+    client.set_nodelay(true)?;
+    server.set_nodelay(true)?;
+    Ok((client, server))
 }
 
 /// A thread pinned to one core.
@@ -134,17 +170,36 @@ mod tests {
 
     #[test]
     fn the_bare_loop_acknowledges_everything_in_every_mode_and_shape() {
-        run_every_mode_and_shape(io::backend());
+        run_every_mode_and_shape(io::backend(), 1);
+    }
+
+    #[test]
+    fn the_replicated_bare_loop_acknowledges_everything_in_every_mode_and_shape() {
+        run_every_mode_and_shape(io::backend(), 3);
+    }
+
+    #[test]
+    fn every_follower_writes_the_batches_to_its_own_file() {
+        let Some(folder) = corelog_testhost::real_directory() else { return };
+        let options = Options { replicas: 3, file_bytes: 8 << 20, ..Options::seconds(0.1) };
+        run_loop(folder.path(), Mode::Durable, &Shape::ONE_AT_A_TIME, &options).unwrap();
+
+        let batch = load::wire::batch(1, Shape::ONE_AT_A_TIME.record_bytes);
+        for replica in [".", "baseline-follower-1", "baseline-follower-2"] {
+            let log = fs::read(folder.path().join(replica).join("baseline.data")).unwrap();
+            assert!(log[..4096].windows(batch.len()).any(|bytes| bytes == batch), "{replica}");
+        }
     }
 
     #[test]
     fn the_bare_loop_works_without_io_uring() {
-        run_every_mode_and_shape(IoBackend::Threads);
+        run_every_mode_and_shape(IoBackend::Threads, 1);
+        run_every_mode_and_shape(IoBackend::Threads, 3);
     }
 
-    fn run_every_mode_and_shape(backend: IoBackend) {
+    fn run_every_mode_and_shape(backend: IoBackend, replicas: usize) {
         let Some(folder) = corelog_testhost::real_directory() else { return };
-        let options = Options { backend, file_bytes: 8 << 20, ..Options::seconds(0.1) };
+        let options = Options { backend, replicas, file_bytes: 8 << 20, ..Options::seconds(0.1) };
         for mode in [Mode::Memory, Mode::Unflushed, Mode::Durable] {
             for shape in Shape::ALL {
                 // The load checks that no acknowledgment is missing or out of order.

@@ -41,22 +41,17 @@ const PIPELINE_BYTES: usize = 64 << 10;
 /// Size of the broker's write group header, and of its entry header.
 const HEADER_BYTES: usize = 64;
 
-pub struct Request {
-    pub connection: usize,
-    pub correlation: u64,
-}
-
 struct InFlight {
-    requests: Vec<Request>,
+    batches: u64,
     is_complete: bool,
 }
 
 /// The log of the bare loop. It makes no system calls.
 pub struct WriteGroups {
-    /// The open write group. Its first `filled` bytes hold the batches of `requests`.
+    /// The open write group. Its first `filled` bytes hold `batches` batches.
     open: Buffer,
     filled: usize,
-    requests: Vec<Request>,
+    batches: u64,
     /// Closed write groups, oldest first. The first one has the number `oldest`.
     in_flight: VecDeque<InFlight>,
     oldest: u64,
@@ -70,7 +65,7 @@ impl WriteGroups {
         Self {
             open: Buffer::new(BUFFER_BYTES),
             filled: HEADER_BYTES,
-            requests: Vec::new(),
+            batches: 0,
             in_flight: VecDeque::new(),
             oldest: 0,
             idle_buffers: Vec::new(),
@@ -84,26 +79,26 @@ impl WriteGroups {
     }
 
     /// Copies a batch into the open write group.
-    pub fn append(&mut self, request: Request, batch: &[u8]) {
+    pub fn append(&mut self, batch: &[u8]) {
         let start = self.filled + HEADER_BYTES;
         let end = start + batch.len();
         self.open[self.filled..start].fill(1);
         self.open[start..end].copy_from_slice(batch);
         self.filled = end.next_multiple_of(8);
-        self.requests.push(request);
+        self.batches += 1;
     }
 
-    /// Empties the open write group, and returns its requests.
-    pub fn clear_open(&mut self) -> Vec<Request> {
+    /// Empties the open write group, and returns the number of its batches.
+    pub fn clear_open(&mut self) -> u64 {
         self.filled = HEADER_BYTES;
-        mem::take(&mut self.requests)
+        mem::take(&mut self.batches)
     }
 
     /// Closes the open write group and returns its write request. If another write group is in flight, the open one is
     /// closed only once it is large enough.
     pub fn close(&mut self) -> Option<Order<'static>> {
         let may_overlap = self.in_flight.len() < IN_FLIGHT_MAX && self.filled >= PIPELINE_BYTES;
-        if self.requests.is_empty() || !(self.in_flight.is_empty() || may_overlap) {
+        if self.batches == 0 || !(self.in_flight.is_empty() || may_overlap) {
             return None;
         }
 
@@ -114,8 +109,8 @@ impl WriteGroups {
         self.position = position + bytes as u64;
 
         let commit = self.oldest + self.in_flight.len() as u64;
-        let requests = self.clear_open();
-        self.in_flight.push_back(InFlight { requests, is_complete: false });
+        let batches = self.clear_open();
+        self.in_flight.push_back(InFlight { batches, is_complete: false });
         let next = self.idle_buffers.pop().unwrap_or_else(|| Buffer::new(BUFFER_BYTES));
         Some(Order::Write { commit, buffer: mem::replace(&mut self.open, next), bytes, position })
     }
@@ -128,10 +123,10 @@ impl WriteGroups {
         self.in_flight[(commit - self.oldest) as usize].is_complete = true;
     }
 
-    /// Returns the next requests to acknowledge. A completed write group waits for the earlier ones.
-    pub fn pop_complete(&mut self) -> Option<Vec<Request>> {
+    /// Removes the oldest write group if it is complete, and returns the number of its batches.
+    pub fn pop_complete(&mut self) -> Option<u64> {
         let commit = self.in_flight.pop_front_if(|commit| commit.is_complete)?;
         self.oldest += 1;
-        Some(commit.requests)
+        Some(commit.batches)
     }
 }

@@ -41,9 +41,6 @@ const ELECTION_TIME_MAX: Duration = Duration::from_secs(120);
 /// Maximum number of topics and partitions in one topic creation request. Kafka's controller accepts at most 10,000.
 const CREATION_SIZE_MAX: usize = 1_000;
 
-/// Maximum replication factor of a topic, equal to the default for a Corelog lane.
-const REPLICAS_MAX: usize = 3;
-
 /// Maximum number of records that one poll delivers.
 const READ_MAX: usize = 1_000;
 
@@ -84,7 +81,7 @@ impl Kafka {
         Ok(Self {
             config,
             records: scenario.records.clone(),
-            replicas: scenario.broker.count.min(REPLICAS_MAX),
+            replicas: scenario.broker.replicas(),
             admin,
             created: Mailbox::default(),
             plan: OnceLock::new(),

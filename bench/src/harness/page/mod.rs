@@ -187,7 +187,7 @@ fn percentiles(outcome: &Outcome) -> Chart {
         figures.response.as_ref().map(|it| line("response", 0, points(&it.curve))),
         Some(line("service", 2, points(&figures.service.curve))),
         figures.end_to_end.as_ref().map(|it| line("producer to reader", 3, points(&it.curve))),
-        baseline.map(|curve| dashed("baseline: one bare loop, unreplicated", 7, points(curve))),
+        baseline.map(|curve| dashed("baseline", 7, points(curve))),
     ];
     let lines: Vec<Line> = lines.into_iter().flatten().collect();
     Chart {
@@ -334,16 +334,16 @@ fn short_number(value: f64) -> String {
 
 fn baseline(outcome: &Outcome) -> String {
     let Some(baseline) = &outcome.baseline else { return String::new() };
-    let mut html = String::from(
-        "<h2>Compared with the baseline of the same run</h2><p>The baseline is the best that the machine can \
-         do, measured just before the run. Ratios can be compared between machines; figures \
-         cannot.</p>",
-    );
+    let mut html = String::from("<h2>Compared with the baseline</h2>");
     html += &table(&text::ratios(outcome));
+    let purpose = "Ratios can be compared between machines, but absolute figures cannot. \
+        The components of this machine measured as follows.";
+    html = paragraphs(html, &[format!("{} {purpose}", text::baseline(outcome))]);
     html += "<dl>";
     let gigabytes = |rate: f64| format!("{:.2} GB/s", rate / 1e9);
     let pair = |times: Quantiles| format!("{} p50, {} p99", show(times.p50), show(times.p99));
     for (name, value) in [
+        ("bare server at full speed", format!("{} records/s", thousands(baseline.capacity))),
         ("4 KiB written and fsynced", pair(baseline.commit)),
         ("sequential writes", gigabytes(baseline.sequential_write)),
         ("100 B over the loopback and back", pair(baseline.round_trip)),
