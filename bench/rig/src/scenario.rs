@@ -238,7 +238,7 @@ impl FaultKind {
     }
 }
 
-/// Noise limits. If the machine exceeds them, the report begins with NOISY.
+/// Noise limits. If the machine exceeds them, the report says NOISY.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Bounds {

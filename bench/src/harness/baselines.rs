@@ -24,6 +24,9 @@ use super::target::Session;
 /// responses filled the socket buffers, both ends would deadlock.
 const IN_FLIGHT_MAX: usize = 16_384;
 
+/// A bare loop that acknowledges less than this share of the offered rate is overloaded.
+const SUSTAINED_SHARE_MIN: f64 = 0.8;
+
 /// The baseline measurements. Times are in nanoseconds, and rates in bytes per second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Baseline {
@@ -42,6 +45,12 @@ pub struct Baseline {
     pub same_load: BareLoop,
     /// How many records of this size the bare loop can handle per second, with one record per batch.
     pub capacity: f64,
+    /// A second measurement of [`Self::same_load`], which is taken only if the run would otherwise fail an objective.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub after_run: Option<BareLoop>,
+    /// True if the brokers ran on other machines, whose disks and CPUs this baseline says nothing about.
+    #[serde(default)]
+    pub is_remote: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -52,6 +61,32 @@ pub struct BareLoop {
     pub latency: Quantiles,
     /// Pairs of quantile and latency in ns.
     pub curve: Vec<(f64, u64)>,
+    /// True if the bare loop fell behind the schedule. It sends one record per batch, so at high rates it can be slower
+    /// than a broker whose clients send larger batches.
+    #[serde(default)]
+    pub is_overloaded: bool,
+}
+
+impl Baseline {
+    /// The measurements that show what the brokers' machine can do under the run's load.
+    fn evidence(&self) -> impl Iterator<Item = &BareLoop> {
+        let all = std::iter::once(&self.same_load).chain(&self.after_run);
+        all.filter(|bare| !self.is_remote && !bare.is_overloaded)
+    }
+
+    /// The highest latency, in ns, that the bare loop had at this quantile. `None` if no measurement is valid.
+    pub fn worst_latency(&self, quantile: f64) -> Option<u64> {
+        let at_quantile = |bare: &BareLoop| {
+            // The tolerance covers the rounding of the curve's quantiles.
+            bare.curve.iter().rfind(|(at, _)| *at <= quantile + 1e-9).map(|(_, nanos)| *nanos)
+        };
+        self.evidence().filter_map(at_quantile).max()
+    }
+
+    /// The lowest throughput that the bare loop had. `None` if no measurement is valid.
+    pub fn worst_per_second(&self) -> Option<f64> {
+        self.evidence().map(|bare| bare.per_second).reduce(f64::min)
+    }
 }
 
 /// `seconds` is the length of each measurement.
@@ -70,13 +105,11 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<B
     let device = baseline::disk::run(folder, &options)?;
     session.check_interrupt()?;
 
-    let shape = shape(scenario);
-    let mode = mode(scenario);
-    let loaded = baseline::run_loop(folder, mode, &shape, &options)?;
+    let same_load = bare_loop(scenario, session, seconds)?;
     session.check_interrupt()?;
 
-    let full = Shape { connections: 4, pace: Pace::InFlight(64), name: "full", ..shape.clone() };
-    let full = baseline::run_loop(folder, mode, &full, &options)?;
+    let full = Shape { connections: 4, pace: Pace::InFlight(64), name: "full", ..shape(scenario) };
+    let full = baseline::run_loop(folder, mode(scenario), &full, &options)?;
     session.check_interrupt()?;
 
     let best = device.bandwidth.iter().map(|(_, rate)| *rate).fold(0.0, f64::max);
@@ -92,22 +125,31 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<B
             target.copy_from_slice(bytes);
             u64::from(target[0])
         }),
-        same_load: BareLoop {
-            load: describe(&shape, mode, options.replicas),
-            per_second: loaded.records_per_second(),
-            latency: loaded.latencies.summary(),
-            curve: curve(&loaded.latencies),
-        },
+        same_load,
         capacity: full.records_per_second(),
+        after_run: None,
+        is_remote: !session.is_local(),
     })
 }
 
-/// Measures only the bare loop under the scenario's load. The measurement lasts as long as the scenario's measured
-/// period.
-pub fn bare_loop(scenario: &Scenario, session: &Session) -> Result<Quantiles> {
-    let options = options(scenario, session, scenario.seconds - scenario.warm_up_seconds);
-    let loaded = baseline::run_loop(session.folder(), mode(scenario), &shape(scenario), &options)?;
-    Ok(loaded.latencies.summary())
+/// Measures only the bare loop under the scenario's load, for this many seconds.
+pub fn bare_loop(scenario: &Scenario, session: &Session, seconds: f64) -> Result<BareLoop> {
+    let (shape, mode) = (shape(scenario), mode(scenario));
+    let options = options(scenario, session, seconds);
+    let loaded = baseline::run_loop(session.folder(), mode, &shape, &options)?;
+
+    let per_second = loaded.records_per_second();
+    let is_overloaded = match shape.pace {
+        Pace::PerSecond(offered) => per_second < SUSTAINED_SHARE_MIN * offered,
+        Pace::InFlight(_) => false,
+    };
+    Ok(BareLoop {
+        load: describe(&shape, mode, options.replicas),
+        per_second,
+        latency: loaded.latencies.summary(),
+        curve: curve(&loaded.latencies),
+        is_overloaded,
+    })
 }
 
 fn options(scenario: &Scenario, session: &Session, seconds: f64) -> Options {

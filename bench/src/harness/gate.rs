@@ -1,19 +1,23 @@
 //! Decides whether a run has passed. The decision sets the exit code that a CI job reads.
+//!
+//! Lost or rejected records always fail a run. A missed objective fails it too, unless the machine or the bench can
+//! explain the miss, in which case the result is unknown. A missed objective never passes.
 
-use std::fmt;
 use std::process::ExitCode;
-use std::str::FromStr;
 
-use anyhow::ensure;
 use clap::Args;
-use corelog_rig::latency::{Latencies, show};
+use corelog_rig::latency::show;
 use corelog_rig::report::thousands;
 use corelog_rig::results::Totals;
-use corelog_rig::run::Machine;
 use corelog_rig::scenario::Scenario;
 use serde::{Deserialize, Serialize};
 
+use super::baselines::Baseline;
+use super::objective::{LatencyBound, LatencyKind, Objective, ThroughputBound};
 use super::outcome::Outcome;
+
+/// If the baseline misses an objective too, a broker may be this many times slower before the miss counts against it.
+pub const BASELINE_FACTOR_MAX: f64 = 3.0;
 
 /// The exit code of a command that could not do its work. Also used for invalid options.
 pub const EXIT_ERROR: u8 = 2;
@@ -28,6 +32,15 @@ pub enum Status {
 }
 
 impl Status {
+    /// The word with which a report states this status.
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Passed => "Passed",
+            Self::Unknown => "UNKNOWN",
+            Self::Failed => "FAILED",
+        }
+    }
+
     pub fn passed_if(has_passed: bool) -> Self {
         if has_passed { Self::Passed } else { Self::Failed }
     }
@@ -43,67 +56,10 @@ impl From<Status> for ExitCode {
     }
 }
 
-/// A latency bound, such as `p99 < 2ms` or `reader p99 < 50ms`.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Objective {
-    pub kind: LatencyKind,
-    pub quantile: f64,
-    pub nanos: u64,
-}
-
-/// The latency that an objective bounds. Both kinds are measured from when the record was due.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum LatencyKind {
-    /// Time until the producer receives the response.
-    Response,
-    /// Time until the verifying consumer has the record.
-    EndToEnd,
-}
-
-impl FromStr for Objective {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let parse = || {
-            let (kind, rest) = match text.trim().strip_prefix("reader") {
-                Some(rest) => (LatencyKind::EndToEnd, rest),
-                None => (LatencyKind::Response, text),
-            };
-            let (percent, bound) = rest.trim().strip_prefix('p')?.split_once('<')?;
-            let (number, unit) = bound.split_at(bound.find(char::is_alphabetic)?);
-            let unit = match unit {
-                "us" | "µs" => 1e3,
-                "ms" => 1e6,
-                "s" => 1e9,
-                _ => return None,
-            };
-            let percent: f64 = percent.trim().parse().ok()?;
-            let number: f64 = number.trim().parse().ok()?;
-            let is_valid = percent > 0.0 && percent < 100.0 && number > 0.0;
-            let nanos = (number * unit) as u64;
-            is_valid.then_some(Self { kind, quantile: percent / 100.0, nanos })
-        };
-        parse().ok_or_else(|| {
-            format!(
-                "`{text}` is not an objective: write it as \"p99 < 2ms\" or \"reader p99 < 50ms\""
-            )
-        })
-    }
-}
-
-impl fmt::Display for Objective {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.kind == LatencyKind::EndToEnd {
-            write!(f, "reader ")?;
-        }
-        write!(f, "p{} < {}", (self.quantile * 1e6).round() / 1e4, show(self.nanos))
-    }
-}
-
 #[derive(Args, Default)]
 pub struct Gate {
-    /// Latency bound: "p99 < 5ms" until the acknowledgment, or "reader p99 < 50ms" until a consumer has the record. May
-    /// be repeated
+    /// Fail unless this bound holds: "p99 < 5ms" until the acknowledgment, "reader p99 < 50ms" until a consumer has the
+    /// record, "throughput > 1000" in records per second, or "throughput > 50MB/s". May be repeated
     #[arg(long = "objective", value_name = "BOUND")]
     objectives: Vec<Objective>,
 }
@@ -117,12 +73,7 @@ pub struct Check {
 
 impl Check {
     pub fn new(status: Status, finding: &str) -> Self {
-        let word = match status {
-            Status::Passed => "Passed",
-            Status::Unknown => "UNKNOWN",
-            Status::Failed => "FAILED",
-        };
-        Self { status, sentence: format!("{word}: {finding}.") }
+        Self { status, sentence: format!("{}: {finding}.", status.word()) }
     }
 }
 
@@ -131,15 +82,29 @@ impl Gate {
         !self.objectives.is_empty()
     }
 
-    /// Rejects objectives that cannot be evaluated with this kind of load.
-    pub fn admit(&self, scenario: &Scenario) -> anyhow::Result<()> {
-        self.objectives.iter().try_for_each(|objective| objective.admit(scenario))
+    /// Rejects objectives that cannot be evaluated if this many benches each send the scenario's load.
+    pub fn admit(&self, scenario: &Scenario, benches: usize) -> anyhow::Result<()> {
+        self.objectives.iter().try_for_each(|objective| match objective {
+            Objective::Latency(bound) => bound.admit(scenario),
+            Objective::Throughput(bound) => bound.admit(scenario, benches),
+        })
+    }
+
+    /// Whether an objective counts against the broker.
+    pub fn fails_an_objective(&self, outcome: &Outcome, totals: &Totals) -> bool {
+        self.judge_objectives(outcome, totals).any(|check| check.status == Status::Failed)
+    }
+
+    fn judge_objectives(&self, outcome: &Outcome, totals: &Totals) -> impl Iterator<Item = Check> {
+        self.objectives.iter().map(|objective| match *objective {
+            Objective::Latency(bound) => judge_latency(bound, outcome, totals),
+            Objective::Throughput(bound) => judge_throughput(bound, outcome),
+        })
     }
 
     /// Evaluates all checks except record verification, which is part of every run.
     pub fn judge(&self, outcome: &Outcome, totals: &Totals) -> Vec<Check> {
-        let mut checks: Vec<_> =
-            self.objectives.iter().map(|objective| objective.judge(outcome, totals)).collect();
+        let mut checks: Vec<_> = self.judge_objectives(outcome, totals).collect();
 
         // Rejected or unacknowledged records fail the run. They are tolerated only if the scenario has faults and no
         // objective was given.
@@ -153,128 +118,220 @@ impl Gate {
     }
 }
 
-impl Objective {
-    /// Rejects a load if this objective cannot be evaluated under it.
-    pub fn admit(self, scenario: &Scenario) -> anyhow::Result<()> {
-        ensure!(
-            scenario.schedule.is_open(),
-            "--objective needs a rate: a closed loop has no response times"
-        );
+/// A missed objective, and the evidence on whether the broker is to blame.
+struct Miss {
+    /// The objective and the measured value, as the start of a sentence.
+    finding: String,
+    /// Set if the baseline has missed the objective too.
+    baseline: Option<BaselineMiss>,
+    /// Whether the miss is small enough for a noisy machine to explain it.
+    is_within_noise: bool,
+}
 
-        // A slow consumer stops simulating work when sending ends, so no measured latency can exceed the length of the
-        // run. In a short run, even a consumer that can never keep up would therefore meet the objective.
-        let has_slow_consumer = self.kind == LatencyKind::EndToEnd && scenario.readers.work_us > 0;
-        let nanos_min = self.nanos.saturating_mul(10);
-        ensure!(
-            !has_slow_consumer || scenario.seconds * 1e9 >= nanos_min as f64,
-            "with a slow consumer, {self} needs a --duration of at least {}",
-            show(nanos_min)
-        );
-        Ok(())
+struct BaselineMiss {
+    /// The baseline's own value, with its unit.
+    value: String,
+    /// How many times slower than the baseline the broker was.
+    slowdown: f64,
+}
+
+fn judge_latency(bound: LatencyBound, outcome: &Outcome, totals: &Totals) -> Check {
+    let latencies = bound.latencies(totals);
+    let reached = latencies.at(bound.quantile);
+    let measured = match bound.kind {
+        LatencyKind::Response => format!("a response time of {}", show(reached)),
+        LatencyKind::EndToEnd => format!("{} from producer to reader", show(reached)),
+    };
+
+    if outcome.figures.unsent > 0 {
+        let unsent = thousands(outcome.figures.unsent as f64);
+        let finding =
+            format!("{bound} is missed, because {unsent} records could not be sent in time");
+        return Miss { finding, baseline: None, is_within_noise: false }.judge(outcome);
     }
-
-    /// The samples that the objective bounds.
-    pub fn latencies(self, totals: &Totals) -> &Latencies {
-        match self.kind {
-            LatencyKind::Response => &totals.response,
-            LatencyKind::EndToEnd => &totals.end_to_end,
+    if reached < bound.nanos {
+        if latencies.count() < bound.samples_min() {
+            let needed = thousands(bound.samples_min() as f64);
+            let finding = format!("{bound} needs at least {needed} records after the warm-up");
+            return Check::new(Status::Unknown, &finding);
         }
+        return met(&format!("{bound} is met with {measured}"), outcome);
     }
 
-    /// The smallest sample count at which at least one sample lies above the quantile.
-    pub fn samples_min(self) -> u64 {
-        (1.0 / (1.0 - self.quantile)).round() as u64
+    let bare =
+        outcome.baseline.as_ref().and_then(|baseline| baseline.worst_latency(bound.quantile));
+    let baseline = bare
+        .filter(|bare| *bare >= bound.nanos)
+        .map(|bare| BaselineMiss { value: show(bare), slowdown: reached as f64 / bare as f64 });
+    let is_within_noise = bound.is_within_disturbance(reached, &outcome.conditions);
+    let finding = format!("{bound} is missed with {measured}");
+    Miss { finding, baseline, is_within_noise }.judge(outcome)
+}
+
+fn judge_throughput(bound: ThroughputBound, outcome: &Outcome) -> Check {
+    let record_bytes = outcome.scenario.records.bytes;
+    let (wanted, reached) = (bound.per_second(record_bytes), outcome.figures.per_second);
+    let measured = bound.show(reached, record_bytes);
+    if reached > wanted {
+        return met(&format!("{bound} is met with {measured}"), outcome);
     }
 
-    /// Whether machine noise can explain the measured latency. A noisy machine may double a response time, so up to
-    /// twice the objective is allowed. For a tail quantile, the machine's longest stall is allowed on top of that.
-    /// Lower quantiles get no such allowance, because a stall delays only a few records.
-    pub fn is_within_disturbance(self, reached_ns: u64, machine: &Machine) -> bool {
-        let stall_ns = if self.quantile >= 0.9 { machine.jitter_max_ns } else { 0 };
-        reached_ns < 2 * self.nanos + stall_ns
+    // With a varying schedule, the baseline runs at the base rate, so only a closed loop shows what it can do.
+    let baseline = outcome.baseline.as_ref().filter(|_| !outcome.is_open_loop);
+    let bare = baseline.and_then(Baseline::worst_per_second);
+    let baseline = bare.filter(|bare| *bare <= wanted).map(|bare| BaselineMiss {
+        value: bound.show(bare, record_bytes),
+        slowdown: bare / reached,
+    });
+    let finding = format!("{bound} is missed with {measured}");
+    Miss { finding, baseline, is_within_noise: 2.0 * reached > wanted }.judge(outcome)
+}
+
+fn met(finding: &str, outcome: &Outcome) -> Check {
+    if outcome.is_interrupted {
+        return Check::new(Status::Unknown, &format!("{finding}, but the run was interrupted"));
     }
+    Check::new(Status::Passed, finding)
+}
 
-    fn judge(self, outcome: &Outcome, totals: &Totals) -> Check {
-        let latencies = self.latencies(totals);
-        let reached = latencies.at(self.quantile);
-        let measured = match self.kind {
-            LatencyKind::Response => format!("a response time of {}", show(reached)),
-            LatencyKind::EndToEnd => format!("{} from producer to reader", show(reached)),
-        };
-        let missed = match outcome.figures.unsent {
-            0 => format!("{self} is missed with {measured}"),
-            unsent => format!("{self} is missed with {} unsent records", thousands(unsent as f64)),
-        };
-
+impl Miss {
+    fn judge(self, outcome: &Outcome) -> Check {
         let machine = &outcome.conditions;
-        let may_be_the_machine = outcome.is_noisy && self.is_within_disturbance(reached, machine);
-
-        if reached < self.nanos && outcome.figures.unsent == 0 {
-            let needed = self.samples_min();
-            if latencies.count() < needed {
-                let finding = format!(
-                    "{self} needs at least {} records after the warm-up",
-                    thousands(needed as f64)
-                );
-                return Check::new(Status::Unknown, &finding);
+        let (status, reason) = match self.baseline {
+            _ if machine.bench_limit().is_some() => {
+                (Status::Unknown, ", but the bench was at its limit".to_owned())
             }
-            let finding = format!("{self} is met with {measured}");
-            if outcome.is_interrupted {
-                return Check::new(
-                    Status::Unknown,
-                    &format!("{finding}, but the run was interrupted"),
-                );
-            }
-            Check::new(Status::Passed, &finding)
-        } else if machine.bench_limit().is_some() {
-            Check::new(Status::Unknown, &format!("{missed}, but the bench was at its limit"))
-        } else if outcome.figures.unsent > 0 {
-            Check::new(
+            Some(BaselineMiss { value, slowdown }) if slowdown <= BASELINE_FACTOR_MAX => (
+                Status::Unknown,
+                format!(", but this machine's baseline misses it too, with {value}"),
+            ),
+            Some(BaselineMiss { value, slowdown }) => (
                 Status::Failed,
-                &format!("{self} is missed, since the broker did not keep up"),
-            )
-        } else if may_be_the_machine {
-            let stall = show(machine.jitter_max_ns);
-            let finding =
-                format!("{missed}, but the machine was noisy, with stalls of up to {stall}");
-            Check::new(Status::Unknown, &finding)
-        } else {
-            Check::new(Status::Failed, &missed)
-        }
+                format!(
+                    ". The baseline misses it too, with {value}, but the broker is {slowdown:.1} times slower"
+                ),
+            ),
+            None if outcome.is_noisy && self.is_within_noise => {
+                let stall = show(machine.jitter_max_ns);
+                (
+                    Status::Unknown,
+                    format!(", but the machine was noisy, with stalls of up to {stall}"),
+                )
+            }
+            None => (Status::Failed, String::new()),
+        };
+        Check::new(status, &(self.finding + &reason))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use corelog_rig::run::Machine;
 
-    #[test]
-    fn objective_is_parsed_and_shown() {
-        let expected = Objective { kind: LatencyKind::Response, quantile: 0.99, nanos: 2_000_000 };
-        assert_eq!("p99 < 2ms".parse(), Ok(expected));
-        assert_eq!(
-            "reader p99 < 2ms".parse(),
-            Ok(Objective { kind: LatencyKind::EndToEnd, ..expected })
-        );
-        assert_eq!("p99.9<250 µs".parse::<Objective>().unwrap().to_string(), "p99.9 < 250 µs");
-        for wrong in ["p99", "99 < 2ms", "p99 < 2", "p100 < 1s", "p50 < 3 hours"] {
-            assert!(wrong.parse::<Objective>().unwrap_err().contains("p99 < 2ms"), "{wrong}");
-        }
+    use super::*;
+    use crate::harness::baselines::BareLoop;
+
+    /// A run on a quiet machine, whose baseline has a p99 of 2.5 ms.
+    fn quiet_run() -> Outcome {
+        let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
+        let outcome = Outcome::read(stored.as_ref()).unwrap();
+        Outcome { is_noisy: false, conditions: Machine::default(), ..outcome }
+    }
+
+    fn status_of(objective: &str, mut outcome: Outcome, totals: &Totals) -> Status {
+        let gate = Gate { objectives: vec![objective.parse().unwrap()] };
+        outcome.checks = gate.judge(&outcome, totals);
+        outcome.status()
     }
 
     /// Returns the status of the objective `p99 < 5ms`, given `count` records that all have this response time.
-    fn status(count: usize, millis: u64, change: fn(&mut Outcome)) -> Status {
-        let stored = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/stored");
-        let mut outcome = Outcome::read(stored.as_ref()).unwrap();
-        outcome.is_noisy = false;
-        outcome.conditions = Machine::default();
+    fn status(count: usize, millis: u64, change: impl Fn(&mut Outcome)) -> Status {
+        let mut outcome = quiet_run();
         change(&mut outcome);
 
         let mut totals = Totals::default();
         (0..count).for_each(|_| totals.response.record_nanos(millis * 1_000_000));
-        let gate = Gate { objectives: vec!["p99 < 5ms".parse().unwrap()] };
-        outcome.checks = gate.judge(&outcome, &totals);
-        outcome.status()
+        status_of("p99 < 5ms", outcome, &totals)
+    }
+
+    fn baseline(run: &mut Outcome) -> &mut Baseline {
+        run.baseline.as_mut().unwrap()
+    }
+
+    fn bare_loop_with_p99(millis: u64) -> BareLoop {
+        let curve = vec![(0.9, 1_000_000), (0.99, millis * 1_000_000), (1.0, 900_000_000)];
+        BareLoop { curve, ..BareLoop::default() }
+    }
+
+    /// Makes the run look as if other programs had slowed the baseline's p99 down to 22 ms.
+    fn busy_host(run: &mut Outcome) {
+        run.is_noisy = true;
+        run.conditions.jitter_max_ns = 8_000_000;
+        baseline(run).same_load = bare_loop_with_p99(22);
+    }
+
+    #[test]
+    fn miss_is_unknown_up_to_three_times_a_baseline_that_misses_too() {
+        assert_eq!(status(100, 4, busy_host), Status::Passed);
+        assert_eq!(status(100, 40, busy_host), Status::Unknown);
+        assert_eq!(status(100, 65, busy_host), Status::Unknown);
+        assert_eq!(status(100, 67, busy_host), Status::Failed);
+
+        // A slow disk is no noise, but no broker could pass on it either.
+        let slow_disk = |run: &mut Outcome| baseline(run).same_load = bare_loop_with_p99(22);
+        assert_eq!(status(100, 40, slow_disk), Status::Unknown);
+    }
+
+    #[test]
+    fn long_stall_does_not_excuse_a_broker_that_is_far_slower_than_the_baseline() {
+        let stalling_host = |run: &mut Outcome| {
+            busy_host(run);
+            run.conditions.jitter_max_ns = 500_000_000;
+        };
+        assert_eq!(status(100, 200, stalling_host), Status::Failed);
+    }
+
+    #[test]
+    fn lost_records_fail_on_a_busy_host_too() {
+        let lossy = |run: &mut Outcome| {
+            busy_host(run);
+            run.verdict.is_clean = false;
+        };
+        assert_eq!(status(100, 40, lossy), Status::Failed);
+    }
+
+    #[test]
+    fn baseline_after_the_run_counts_if_the_host_became_busy_later() {
+        let late = |run: &mut Outcome| baseline(run).after_run = Some(bare_loop_with_p99(22));
+        assert_eq!(status(100, 40, late), Status::Unknown);
+    }
+
+    #[test]
+    fn baseline_excuses_nothing_if_it_was_overloaded_or_on_another_machine() {
+        let overloaded = |run: &mut Outcome| {
+            baseline(run).same_load = BareLoop { is_overloaded: true, ..bare_loop_with_p99(22) };
+        };
+        let remote = |run: &mut Outcome| {
+            busy_host(run);
+            baseline(run).is_remote = true;
+        };
+        assert_eq!(status(100, 40, overloaded), Status::Failed);
+        assert_eq!(status(100, 40, remote), Status::Failed);
+    }
+
+    #[test]
+    fn throughput_is_judged_against_the_baseline_of_a_closed_loop() {
+        let status = |broker: f64, bare: f64| {
+            let mut run = Outcome { is_open_loop: false, ..quiet_run() };
+            run.figures.per_second = broker;
+            baseline(&mut run).same_load.per_second = bare;
+            status_of("throughput > 1000", run, &Totals::default())
+        };
+        assert_eq!(status(1_001.0, 5_000.0), Status::Passed);
+        assert_eq!(status(999.0, 5_000.0), Status::Failed);
+        assert_eq!(status(400.0, 900.0), Status::Unknown);
+        assert_eq!(status(200.0, 900.0), Status::Failed);
+        assert_eq!(status(0.0, 900.0), Status::Failed);
     }
 
     #[test]
@@ -296,13 +353,5 @@ mod tests {
         );
         assert_eq!(status(99, 1, |_| {}), Status::Unknown);
         assert_eq!(status(100, 1, |run| run.is_interrupted = true), Status::Unknown);
-    }
-
-    #[test]
-    fn stall_of_the_machine_excuses_a_tail_but_no_median() {
-        let machine = Machine { jitter_max_ns: 1_000, ..Machine::default() };
-        let at = |quantile| Objective { kind: LatencyKind::Response, quantile, nanos: 10 };
-        assert!(at(0.99).is_within_disturbance(500, &machine));
-        assert!(!at(0.5).is_within_disturbance(500, &machine));
     }
 }

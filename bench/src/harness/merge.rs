@@ -94,7 +94,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         parts.iter().position(has_not_passed).filter(|_| !arguments.gate.has_objectives());
 
     let mut sum = parts.remove(0);
-    arguments.gate.admit(&sum.outcome.scenario)?;
+    arguments.gate.admit(&sum.outcome.scenario, folders.len())?;
     for part in parts {
         sum.samples.add(part.samples);
         sum.outcome.add(part.outcome, &sum.samples);

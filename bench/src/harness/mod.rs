@@ -15,6 +15,7 @@ mod gate;
 mod hlog;
 mod host;
 mod merge;
+mod objective;
 mod outcome;
 mod page;
 mod scenario;
@@ -41,6 +42,9 @@ use merge::Together;
 use outcome::Outcome;
 use scenario::{LoadOptions, shipped};
 use target::{Session, Target};
+
+/// Upper limit on the length of the second baseline measurement, which follows a missed objective.
+const RECHECK_SECONDS_MAX: f64 = 10.0;
 
 #[derive(Subcommand)]
 pub enum Command {
@@ -155,7 +159,7 @@ fn run_scenario(arguments: RunArguments) -> Result<Status> {
         scenario.faults = vec![Fault { what: FaultKind::Freeze, at_seconds, for_seconds: 1.0 }];
     }
     scenario.check().context("the scenario of these options")?;
-    arguments.gate.admit(&scenario)?;
+    arguments.gate.admit(&scenario, 1)?;
 
     if arguments.print_scenario {
         ensure!(
@@ -219,7 +223,19 @@ fn run_once(
         scenario.faults.retain(|fault| fault.at_seconds < seconds);
     }
 
-    let outcome = Outcome::new(&session, &scenario, &measured, baseline)?;
+    let mut outcome = Outcome::new(&session, &scenario, &measured, baseline)?;
+
+    // The first baseline is short, and a shared host may have become busy only after it. Before blaming the broker,
+    // give the baseline a similar chance to meet the noise.
+    if !outcome.is_interrupted
+        && gate.fails_an_objective(&outcome, &measured.samples.totals)
+        && let Some(baseline) = outcome.baseline.as_mut().filter(|baseline| !baseline.is_remote)
+    {
+        let seconds = (scenario.seconds - scenario.warm_up_seconds).min(RECHECK_SECONDS_MAX);
+        eprintln!("An objective was missed. Measuring the baseline again, for {seconds:.1} s.");
+        baseline.after_run = Some(baselines::bare_loop(&scenario, &session, seconds)?);
+    }
+
     let checks = gate.judge(&outcome, &measured.samples.totals);
     let outcome = Outcome { checks, notes, membership: together.membership(), ..outcome };
     let stored = Stored { outcome, samples: measured.samples };

@@ -363,9 +363,7 @@ fn first_line(scenario: &Scenario, machine: &Machine) -> String {
         jitter / 1_000
     );
     match is_noisy(scenario, machine) {
-        true => format!(
-            "NOISY machine: {facts}. Tails say more about the machine than about the broker."
-        ),
+        true => format!("NOISY machine: {facts}. The noise may have raised the tail latencies."),
         false => format!("Quiet machine: {facts}."),
     }
 }

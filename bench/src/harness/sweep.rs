@@ -12,7 +12,8 @@ use corelog_rig::run::Measured;
 use corelog_rig::scenario::Scenario;
 use serde::{Deserialize, Serialize};
 
-use super::gate::{Objective, Status};
+use super::gate::{BASELINE_FACTOR_MAX, Status};
+use super::objective::LatencyBound;
 use super::outcome::Outcome;
 use super::scenario::{LoadOptions, at_rate};
 use super::target::{Session, Target};
@@ -35,7 +36,7 @@ pub struct Arguments {
     scenario: Option<String>,
     /// Latency bound: "p99 < 2ms" until the acknowledgment, or "reader p99 < 50ms" until a consumer has the record
     #[arg(long, value_name = "BOUND")]
-    objective: Objective,
+    objective: LatencyBound,
     /// Lowest rate, per second
     #[arg(long, default_value_t = 1_000.0)]
     from: f64,
@@ -142,7 +143,8 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     let is_interrupted = searched.as_ref().is_err_and(anyhow::Error::is::<Interrupted>);
     let best_so_far = trials.iter().rfind(|trial| trial.meets).map(|trial| trial.offered);
     let found = if is_interrupted && best_so_far.is_some() { best_so_far } else { searched? };
-    let blame = blame(&trials, arguments.objective, &baseline.same_load.curve);
+    let bare_nanos = baseline.worst_latency(arguments.objective.quantile);
+    let blame = blame(&trials, arguments.objective, bare_nanos);
     let outcome =
         best.map(|(scenario, measured)| Outcome::new(&session, &scenario, &measured, baseline));
     let outcome = outcome.transpose()?;
@@ -175,7 +177,14 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         "offered/s | acknowledged/s | response p50 | p99 | judged latency | result | machine",
     );
     trials.iter().for_each(|trial| table.row(row(trial, arguments.objective)));
-    let page = render(&scenario.title, &conclusion, &report, &table);
+    let is_clean = broken.is_none();
+    let is_machine_to_blame = found.is_none() && blame.is_some();
+    let status = if is_clean && (is_machine_to_blame || has_too_few) {
+        Status::Unknown
+    } else {
+        Status::passed_if(found.is_some() && is_clean)
+    };
+    let page = render(&scenario.title, status, &conclusion, &report, &table);
     folder::write_report(&out, "sweep.json", &report, &page)?;
     print!("{table}");
     if let Some(outcome) = &outcome {
@@ -183,12 +192,7 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
     }
     println!("{conclusion}\n{}", out.join("report.html").display());
     ensure!(!is_interrupted, Interrupted);
-    let is_clean = broken.is_none();
-    let is_machine_to_blame = found.is_none() && blame.is_some();
-    if is_clean && (is_machine_to_blame || has_too_few) {
-        return Ok(Status::Unknown);
-    }
-    Ok(Status::passed_if(found.is_some() && is_clean))
+    Ok(status)
 }
 
 /// Doubles the rate until a trial fails, then bisects until the interval has narrowed to the fraction `within`. Returns
@@ -213,7 +217,7 @@ fn bisect(
     Ok(Some(good))
 }
 
-fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Objective) -> Trial {
+fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: LatencyBound) -> Trial {
     let totals = &measured.samples.totals;
     let reached = objective.latencies(totals).at(objective.quantile);
 
@@ -260,8 +264,8 @@ impl Trial {
 }
 
 /// Examines the lowest rate that failed. Returns an explanation if the cause was the machine or the bench rather than
-/// the broker. `trials` is sorted by rate, and `baseline` holds the bare loop's quantiles.
-fn blame(trials: &[Trial], objective: Objective, baseline: &[(f64, u64)]) -> Option<String> {
+/// the broker. `trials` is sorted by rate, and `bare_nanos` is the baseline's latency at the lowest rate.
+fn blame(trials: &[Trial], objective: LatencyBound, bare_nanos: Option<u64>) -> Option<String> {
     let limit = trials.iter().find(|trial| !trial.meets)?;
     if limit.bench_limit.is_some() {
         return limit.bench_limit.clone();
@@ -273,9 +277,9 @@ fn blame(trials: &[Trial], objective: Objective, baseline: &[(f64, u64)]) -> Opt
             thousands(limit.offered)
         ));
     }
-    let &(_, bare) =
-        baseline.iter().rfind(|(quantile, _)| *quantile <= objective.quantile + 1e-9)?;
-    (bare >= objective.nanos && trials.iter().all(|trial| !trial.meets)).then(|| {
+    let bare = bare_nanos.filter(|bare| *bare >= objective.nanos)?;
+    let is_comparable = limit.reached as f64 <= BASELINE_FACTOR_MAX * bare as f64;
+    (is_comparable && trials.iter().all(|trial| !trial.meets)).then(|| {
         format!(
             "The machine is to blame: the bare loop without a broker misses the \
              objective too, with {}.",
@@ -284,7 +288,7 @@ fn blame(trials: &[Trial], objective: Objective, baseline: &[(f64, u64)]) -> Opt
     })
 }
 
-fn row(trial: &Trial, objective: Objective) -> [String; 7] {
+fn row(trial: &Trial, objective: LatencyBound) -> [String; 7] {
     [
         thousands(trial.offered),
         thousands(trial.acknowledged),
@@ -311,19 +315,20 @@ fn conclusion(arguments: &Arguments, found: Option<f64>) -> String {
     }
 }
 
-fn render(title: &str, conclusion: &str, report: &Report<'_>, table: &Table) -> String {
+fn render(
+    title: &str,
+    status: Status,
+    conclusion: &str,
+    report: &Report<'_>,
+    table: &Table,
+) -> String {
     let trials = report.trials;
     let points =
         |pick: fn(&Trial) -> f64| trials.iter().map(|trial| (trial.offered, pick(trial))).collect();
-    let mut body = format!(
-        "<h1>{}</h1>\n{}<div class=\"charts\">{}{}</div>\n<h2>Trials</h2>\n",
+    let mut body = page::verdict(status, conclusion);
+    body += &format!(
+        "<h1>{}</h1>\n<div class=\"charts\">{}{}</div>\n<h2>Trials</h2>\n",
         page::escape(title),
-        page::banner(
-            conclusion,
-            report.best_per_second.is_none()
-                || report.machine_to_blame.is_some()
-                || trials.iter().any(|trial| trial.has_anomalies)
-        ),
         page::throughput(points(|trial| trial.acknowledged)).render(),
         page::latency_by_load(points(|trial| trial.p50 as f64), points(|trial| trial.p99 as f64))
             .render()
@@ -342,7 +347,7 @@ mod tests {
     use corelog_rig::scenario::Bounds;
 
     use super::*;
-    use crate::harness::gate::LatencyKind;
+    use crate::harness::objective::LatencyKind;
 
     #[test]
     fn machine_is_blamed_for_a_noisy_limit_or_a_baseline_above_the_objective() {
@@ -354,8 +359,9 @@ mod tests {
             ..Trial::default()
         };
         let blame = |trials: &[Trial], bare| {
-            let objective = Objective { kind: LatencyKind::Response, quantile: 0.99, nanos: 100 };
-            blame(trials, objective, &[(0.99, bare), (1.0, 900)])
+            let objective =
+                LatencyBound { kind: LatencyKind::Response, quantile: 0.99, nanos: 100 };
+            blame(trials, objective, Some(bare))
         };
         assert!(blame(&[trial(true, 0.0), trial(false, 9.0)], 50).unwrap().contains("steal 9.0 %"));
         assert_eq!(blame(&[trial(true, 9.0), trial(false, 0.0), trial(false, 9.0)], 50), None);
@@ -364,6 +370,7 @@ mod tests {
 
         let far_off = Trial { may_be_the_machine: false, ..trial(false, 9.0) };
         assert_eq!(blame(&[far_off], 50), None);
+        assert_eq!(blame(&[Trial { reached: 601, ..trial(false, 0.0) }], 200), None);
     }
 
     #[test]

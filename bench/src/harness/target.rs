@@ -1,6 +1,6 @@
 //! The brokers to measure, as given on the command line. They are either started for the run or already running.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -377,6 +377,14 @@ impl Session {
         let topic = format!("{}-neighbour", run::topic_prefix(self.seed));
         let site = Site { address, topic: &topic, cores: &self.neighbour_cores };
         neighbour::during(load, &site, measure)
+    }
+
+    /// Whether the brokers run on this machine.
+    pub fn is_local(&self) -> bool {
+        // A socket can be bound only to one of this machine's own addresses.
+        let is_own = |address: &SocketAddr| UdpSocket::bind((address.ip(), 0)).is_ok();
+        !self.given_pids.is_empty()
+            || resolve(&self.addresses).is_ok_and(|all| all.iter().all(is_own))
     }
 
     /// Whether the bench started its brokers with this pool.

@@ -83,8 +83,22 @@ pub fn ratios(outcome: &Outcome) -> Table {
 
 /// Says what the baseline in the table of [`ratios`] is.
 pub fn baseline(outcome: &Outcome) -> String {
-    let load = outcome.baseline.as_ref().map_or("", |baseline| &baseline.same_load.load);
-    format!("The baseline is a bare server, measured just before the run: {load}.")
+    let Some(baseline) = &outcome.baseline else { return String::new() };
+    let load = &baseline.same_load.load;
+    let mut text = format!("The baseline is a bare server, measured just before the run: {load}.");
+    if let Some(again) = &baseline.after_run {
+        let (p50, p99) = (show(again.latency.p50), show(again.latency.p99));
+        let rate = thousands(again.per_second);
+        text +=
+            &format!(" After the run, it had {rate} records/s, a p50 of {p50} and a p99 of {p99}.");
+    }
+    if baseline.is_remote {
+        text += " It ran on the bench's machine, not on the brokers'.";
+    }
+    if baseline.same_load.is_overloaded {
+        text += " It could not sustain that rate with such small batches.";
+    }
+    text
 }
 
 /// The peak values across all brokers in each period of a long run.

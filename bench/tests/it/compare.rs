@@ -26,6 +26,34 @@ fn recorded_run_with_one_frozen_second_is_worse() {
     fails(bench(&["compare", CALM, "nowhere"]), "nowhere is not a result folder");
 }
 
+#[test]
+fn run_whose_consumer_alone_has_become_slower_is_worse() {
+    let folder = tempfile::tempdir().unwrap();
+    let samples = |run: &str| -> Value {
+        serde_json::from_slice(&std::fs::read(Path::new(run).join("samples.json")).unwrap())
+            .unwrap()
+    };
+    // Both runs have the producer of the calm one. Their consumers get the latencies of the given recording.
+    let [a, b] = [("a", CALM), ("b", FROZEN)].map(|(name, of_consumer)| {
+        let (mut mixed, of_consumer) = (samples(CALM), samples(of_consumer));
+        let intervals = mixed["series"]["intervals"].as_array_mut().unwrap();
+        for (at, interval) in intervals.iter_mut().enumerate() {
+            let times = of_consumer["series"]["intervals"][at]["response"].as_array();
+            interval["end_to_end"] = times.cloned().unwrap_or_default().into();
+        }
+
+        let run = folder.path().join(name);
+        std::fs::create_dir(&run).unwrap();
+        std::fs::copy(Path::new(CALM).join("result.json"), run.join("result.json")).unwrap();
+        std::fs::write(run.join("samples.json"), mixed.to_string()).unwrap();
+        run.to_str().unwrap().to_owned()
+    });
+
+    let printed = exits(1, &mut measuring(&["compare", &a, &b], folder.path()));
+    assert!(printed.contains("B is worse: its producer to reader p99"), "{printed}");
+    exits(0, &mut measuring(&["compare", &a, &b, "--by", "p99"], folder.path()));
+}
+
 /// The verdict depends on the machine, but it must always agree with the exit code.
 fn compare(arguments: &[&str], out: &Path) {
     let output = measuring(arguments, out).output().unwrap();

@@ -7,7 +7,7 @@ use corelog_broker::config::Config;
 use serde_json::Value;
 
 use crate::machine;
-use crate::support::{bench, measuring, result, succeeds};
+use crate::support::{bench, fails, measuring, result, succeeds};
 
 fn scenario(folder: &Path, seconds: u32, more: &str) -> String {
     let path = folder.join("short.toml");
@@ -63,6 +63,26 @@ fn one_scenario_runs_against_both_ports_and_a_given_kafka_broker_with_one_report
     let client = corelog::Client::builder().address(other.address()).connect().unwrap();
     let topics = client.admin().list_topics().unwrap();
     assert!(topics.iter().all(|topic| !topic.name.starts_with("bench-")), "{topics:?}");
+}
+
+#[test]
+fn wrong_client_setting_is_named_with_its_reason_and_an_example() {
+    let Some((_machine, folder)) = machine::shared() else { return };
+    for (setting, message) in [
+        (
+            "window_bytes=1",
+            "`window_bytes`: No such configuration property: \"window_bytes\". With",
+        ),
+        (
+            "batch.size=big",
+            "`batch.size`: Invalid value for configuration property \"batch.size\". With",
+        ),
+    ] {
+        fails(
+            measuring(&["run", "--driver", "kafka", "--client", setting], folder.path()),
+            message,
+        );
+    }
 }
 
 #[test]

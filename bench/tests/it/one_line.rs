@@ -181,16 +181,34 @@ fn objective_decides_the_exit_code() {
     let text = "title = ''\nseconds = 0.5\nschedule = { kind = 'constant', per_second = 100 }\n";
     std::fs::write(&scenario, [text, crate::support::NO_BOUNDS].concat()).unwrap();
 
-    for (objective, code) in [("p50<100s", 0), ("p50<1us", 1), ("p99.9<100s", 3)] {
+    // No baseline meets a bound of 1 µs either, so the speed of the host decides between failed and unknown.
+    let mut impossible = measuring(&words("run --objective p50<1us"), folder.path());
+    let output = impossible.arg(&scenario).output().unwrap();
+    assert!(matches!(output.status.code(), Some(1 | 3)), "{output:?}");
+    let finding = result(folder.path())["checks"][0]["sentence"].to_string();
+    assert!(finding.contains("baseline misses it too"), "{finding}");
+
+    for (objective, code) in [("p50<100s", 0), ("p99.9<100s", 3), ("throughput>0.1", 0)] {
         exits(code, measuring(&["run", "--objective", objective], folder.path()).arg(&scenario));
     }
     exits(2, &mut bench(&words("run --in-flight 5 --objective p99<1s")));
+    fails(bench(&words("run --rate 500 --objective throughput>1000")), "the load is only 500");
+    let closed = "run --in-flight 5 --duration 500ms --objective throughput>0.1";
+    succeeds(&mut measuring(&words(closed), folder.path()));
 
     // The consumer pauses until sending has finished, so most records reach it late.
-    let mut slow_consumer = measuring(&words("run --consumer-work 1s"), folder.path());
-    exits(1, slow_consumer.args(["--objective", "reader p50 < 40ms"]).arg(&scenario));
-    let finding = result(folder.path())["checks"][0]["sentence"].to_string();
+    let mut slow_consumer =
+        measuring(&words("run --consumer-work 1s --duration 2s"), folder.path());
+    exits(1, slow_consumer.args(["--objective", "reader p50 < 200ms"]).arg(&scenario));
+    let stored = result(folder.path());
+    let finding = stored["checks"][0]["sentence"].to_string();
     assert!(finding.contains("from producer to reader"), "{finding}");
+    assert!(stored["floor"]["after_run"].is_object(), "the baseline was not measured again");
+
+    // The page begins with the verdict and its reason, although the records were verified.
+    let page = std::fs::read_to_string(folder.path().join("report.html")).unwrap();
+    let verdict = "<main>\n<div class=\"verdict failed\"><b>FAILED</b>\n<p>reader p50 &lt; 200";
+    assert!(page.contains(verdict), "{page}");
 
     let mut compare = bench(&["compare", "--out"]);
     compare.arg(folder.path().join("compared")).args([folder.path(); 2]);

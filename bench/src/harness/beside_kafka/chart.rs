@@ -461,7 +461,7 @@ mod tests {
     fn chart_and_report_both_tolerate_disturbances_in_a_fifth_of_the_measurements() {
         for (noisy, is_tolerated) in [(2, true), (3, false)] {
             let report = report(noisy);
-            assert_eq!(report.page().contains(r#"class="banner bad""#), !is_tolerated);
+            assert_eq!(report.page().contains(r#"class="banner warning""#), !is_tolerated);
 
             let chart = Picture::of(&[report]).body;
             assert_eq!(chart.contains(BEST), is_tolerated);

@@ -21,6 +21,7 @@ use corelog_rig::scenario::Scenario;
 use corelog_rig::unix_seconds;
 use serde::{Deserialize, Serialize};
 
+use super::gate::Status;
 use super::host::Host;
 use super::outcome::is_noisy;
 use super::target::{Kind, Session, Target};
@@ -204,7 +205,9 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             }
         }
         if arguments.baseline && round > 0 {
-            baseline.push(baselines::bare_loop(&scenario, &sides[0].session).context(BASELINE)?);
+            let seconds = scenario.seconds - scenario.warm_up_seconds;
+            let bare = baselines::bare_loop(&scenario, &sides[0].session, seconds);
+            baseline.push(bare.context(BASELINE)?.latency);
         }
     }
     let host = Host::look(sides[0].session.folder());
@@ -421,13 +424,13 @@ impl Report {
 
     fn page(&self) -> String {
         let title = format!("{}, compared with Kafka", self.scenario.title);
-        let mut body = page::banner(&self.quiet, self.disturbances().prevent_comparison());
+        let mut body = page::verdict(Status::passed_if(self.is_verified()), &self.verification());
         body += &format!(
             "<h1>{}</h1>\n<p>{}</p>\n",
             page::escape(&title),
             page::escape(&self.scenario.about)
         );
-        body += &page::banner(&self.verification(), !self.is_verified());
+        body += &page::banner(&self.quiet, self.disturbances().prevent_comparison());
         body += &page::table(&self.table());
         body = page::paragraphs(body, &self.notes());
         let last_rounds =

@@ -12,6 +12,7 @@ use corelog_rig::interrupt::Interrupted;
 use corelog_rig::latency::show;
 use corelog_rig::report::{Table, thousands};
 use corelog_rig::verdict::{Block, Figure, Pairing, Ratio, Verdict};
+use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use super::gate::Status;
@@ -24,7 +25,7 @@ pub struct Arguments {
     a: String,
     /// The other side, in the same form as A. If omitted, A must be a stored run, and that run is repeated
     b: Option<String>,
-    /// The metrics to judge by (default: p50, p99 and throughput)
+    /// The metrics to judge by (default: all but p99.9)
     #[arg(long, value_enum, value_delimiter = ',')]
     by: Vec<FigureName>,
     /// Ignore differences below this percentage (default: 5, and 25 for tails; for stored results 20 and 50)
@@ -49,6 +50,26 @@ enum FigureName {
     #[value(name = "p99.9")]
     P999,
     Throughput,
+    ReaderP50,
+    ReaderP99,
+}
+
+/// The samples of one side. Each list has one block per measurement.
+#[derive(Default)]
+struct Blocks {
+    response: Vec<Block>,
+    end_to_end: Vec<Block>,
+}
+
+impl Blocks {
+    fn push(&mut self, response: &Histogram<u64>, end_to_end: &Histogram<u64>, per_second: f64) {
+        self.response.push(Block::new(response, per_second));
+        self.end_to_end.push(Block::new(end_to_end, per_second));
+    }
+
+    fn len(&self) -> usize {
+        self.response.len()
+    }
 }
 
 /// The samples of both sides, and how they were taken.
@@ -71,7 +92,7 @@ struct Sides {
     is_interrupted: bool,
     is_open_loop: bool,
     #[serde(skip)]
-    blocks: [Vec<Block>; 2],
+    blocks: [Blocks; 2],
     #[serde(skip)]
     pairing: Pairing,
     #[serde(skip)]
@@ -142,15 +163,23 @@ impl FigureName {
             Self::P50 => ("response time p50", Figure::Quantile(0.5), sides.noise.typical),
             Self::P99 => ("response time p99", Figure::Quantile(0.99), sides.noise.tail),
             Self::P999 => ("response time p99.9", Figure::Quantile(0.999), sides.noise.tail),
+            Self::ReaderP50 => {
+                ("producer to reader p50", Figure::Quantile(0.5), sides.noise.typical)
+            }
+            Self::ReaderP99 => ("producer to reader p99", Figure::Quantile(0.99), sides.noise.tail),
         };
-        let ratio = Ratio::new(figure, &sides.blocks[0], &sides.blocks[1], sides.pairing)?;
+        let blocks = sides.blocks.each_ref().map(|side| match self {
+            Self::ReaderP50 | Self::ReaderP99 => &side.end_to_end,
+            Self::P50 | Self::P99 | Self::P999 | Self::Throughput => &side.response,
+        });
+        let ratio = Ratio::new(figure, blocks[0], blocks[1], sides.pairing)?;
         let threshold = threshold_percent.map_or(noise, |percent| percent / 100.0);
         let verdict = match ratio.verdict(figure, threshold, sides.is_noisy) {
             Verdict::Same if sides.is_bench_saturated => Verdict::Unknown,
             verdict => verdict,
         };
 
-        let [a_value, b_value] = sides.blocks.each_ref().map(|blocks| figure.of(blocks.iter()));
+        let [a_value, b_value] = blocks.map(|blocks| figure.of(blocks.iter()));
         let [a, b] = [a_value, b_value].map(|value| match figure {
             Figure::Throughput => format!("{}/s", thousands(value)),
             Figure::Quantile(_) => show(value as u64),
@@ -161,13 +190,18 @@ impl FigureName {
 
 impl Report {
     fn new(sides: Sides, arguments: &Arguments) -> Self {
-        let usual = [FigureName::P50, FigureName::P99, FigureName::Throughput];
+        use FigureName::{P50, P99, ReaderP50, ReaderP99, Throughput};
+        let usual = [P50, P99, Throughput, ReaderP50, ReaderP99];
         let figures = if arguments.by.is_empty() { &usual[..] } else { &arguments.by };
         let lines: Vec<_> =
             figures.iter().filter_map(|figure| figure.judge(&sides, arguments.threshold)).collect();
 
-        // Of the default metrics, only throughput is available in a closed loop.
-        let needed = if arguments.by.is_empty() && !sides.is_open_loop { 1 } else { figures.len() };
+        // Of the default metrics, a closed loop has only throughput, and a stored run need not have those of readers.
+        let needed = match (arguments.by.len(), sides.is_open_loop) {
+            (0, true) => 3,
+            (0, false) => 1,
+            (chosen, _) => chosen,
+        };
         let lacks_figures = lines.len() < needed;
         let least = if lacks_figures { Verdict::Unknown } else { Verdict::Same };
         let verdict = lines.iter().map(|line| line.verdict).fold(least, Verdict::max);
@@ -230,8 +264,8 @@ impl Report {
 
     fn page(&self) -> String {
         let sides = &self.sides;
-        let mut body = page::banner(&sides.quiet, sides.is_noisy) + "<h1>A and B</h1>\n";
-        body += &page::banner(&self.conclusion, self.status() != Status::Passed);
+        let mut body = page::verdict(self.status(), &self.conclusion) + "<h1>A and B</h1>\n";
+        body += &page::banner(&sides.quiet, sides.is_noisy);
         body = page::paragraphs(body, &[format!("A: {}", sides.a), format!("B: {}", sides.b)]);
         body += &page::table(&self.table());
         page::document("A and B", &page::paragraphs(body, &sides.notes))

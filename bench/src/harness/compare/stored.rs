@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use corelog_rig::verdict::{Block, Pairing};
+use corelog_rig::verdict::Pairing;
 use serde_json::Value;
 
-use super::{Arguments, Noise, Sides, quiet};
+use super::{Arguments, Blocks, Noise, Sides, quiet};
 use crate::harness::folder::Stored;
 use crate::harness::gate::{Gate, Status};
 use crate::harness::merge::Together;
@@ -61,8 +61,7 @@ pub fn load(arguments: &Arguments, out: &Path) -> Result<Sides> {
     let noisy_count = outcomes.iter().filter(|outcome| outcome.is_noisy).count();
     let mut notes = differences(a, b);
     for (letter, outcome) in ['A', 'B'].into_iter().zip(&outcomes) {
-        // Mention each run's failed checks. A run may have missed an objective on a metric that this comparison
-        // ignores, such as reader latency.
+        // Mention each run's failed checks. Both runs may have missed an objective, although they do not differ.
         let failed = outcome.checks.iter().filter(|check| check.status == Status::Failed);
         notes.extend(failed.map(|check| format!("The run of {letter} {}", check.sentence)));
     }
@@ -96,14 +95,16 @@ fn read(folder: &str) -> Result<Stored> {
 }
 
 /// The intervals with records that were due after the warm-up.
-fn blocks_of(Stored { outcome, samples }: &Stored) -> Vec<Block> {
+fn blocks_of(Stored { outcome, samples }: &Stored) -> Blocks {
     let seconds = samples.series.length() as f64 / 1e9;
     let end = (outcome.scenario.seconds / seconds).ceil() as usize;
     let start = (outcome.scenario.warm_up_seconds / seconds) as usize;
-    let intervals = samples.series.intervals().take(end).skip(start);
-    intervals
-        .map(|interval| Block::new(&interval.response, interval.acknowledged as f64 / seconds))
-        .collect()
+    let mut blocks = Blocks::default();
+    for interval in samples.series.intervals().take(end).skip(start) {
+        let per_second = interval.acknowledged as f64 / seconds;
+        blocks.push(&interval.response, &interval.end_to_end, per_second);
+    }
+    blocks
 }
 
 /// Checks that the target has the same kind of brokers as the stored run. If this program cannot start those brokers,

@@ -11,9 +11,9 @@ use corelog_rig::interrupt::Interrupted;
 use corelog_rig::run::Measured;
 use corelog_rig::scenario::Scenario;
 use corelog_rig::schedule::Plan;
-use corelog_rig::verdict::{BLOCKS_MIN, Block, Pairing};
+use corelog_rig::verdict::{BLOCKS_MIN, Pairing};
 
-use super::{Noise, Sides, are_too_many, quiet};
+use super::{Blocks, Noise, Sides, are_too_many, quiet};
 use crate::harness::host::Host;
 use crate::harness::outcome::is_noisy;
 use crate::harness::scenario::{parse_pair, shipped};
@@ -60,7 +60,7 @@ struct Side {
     name: String,
     scenario: Scenario,
     session: Session,
-    blocks: Vec<Block>,
+    blocks: Blocks,
     noisy_count: usize,
     bench_limits: Vec<String>,
     is_clean: bool,
@@ -185,7 +185,7 @@ impl Side {
             name,
             scenario,
             session,
-            blocks: Vec::new(),
+            blocks: Blocks::default(),
             noisy_count: 0,
             bench_limits: Vec::new(),
             is_clean: true,
@@ -208,8 +208,9 @@ impl Side {
     }
 
     fn count(&mut self, measured: &Measured) {
-        let times = measured.samples.totals.response.histogram();
-        self.blocks.push(Block::new(times, measured.per_second(&self.scenario)));
+        let totals = &measured.samples.totals;
+        let per_second = measured.per_second(&self.scenario);
+        self.blocks.push(totals.response.histogram(), totals.end_to_end.histogram(), per_second);
         self.noisy_count += usize::from(is_noisy(&self.scenario, &measured.conditions));
         self.bench_limits.extend(measured.conditions.bench_limit());
     }

@@ -211,6 +211,15 @@ fn with_settings(mut config: ClientConfig, records: &Records) -> Result<ClientCo
         }
         config.set(name, value);
     }
+
+    // The crate's own message runs the reason, the name and the value together.
+    if let Err(KafkaError::ClientConfig(_, reason, name, _)) = config.create_native_config() {
+        let reason = reason.trim_end_matches(['\0', '\n', '.']);
+        anyhow::bail!(
+            "client setting `{name}`: {reason}. With --driver kafka, --client takes librdkafka's \
+             properties, such as batch.size=65536"
+        );
+    }
     Ok(config)
 }
 

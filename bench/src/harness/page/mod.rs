@@ -4,6 +4,7 @@ pub mod axis;
 mod chart;
 mod stages;
 
+use std::cmp::Reverse;
 use std::fmt::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -54,18 +55,39 @@ pub fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// A highlighted sentence, in red if it is bad news.
-pub fn banner(text: &str, is_bad: bool) -> String {
-    let class = if is_bad { "banner bad" } else { "banner" };
-    format!("<p class=\"{class}\">{}</p>\n", escape(text).replace('\n', "<br>"))
+/// A highlighted sentence about the conditions of a measurement, which is colored if it is a warning.
+pub fn banner(text: &str, is_warning: bool) -> String {
+    let class = if is_warning { "banner warning" } else { "banner" };
+    format!("<p class=\"{class}\">{}</p>\n", escape(text))
+}
+
+/// The box at the top of every report: the status that the exit code has too, and below it one reason per line.
+pub fn verdict(status: Status, reasons: &str) -> String {
+    let word = status.word();
+    let class = word.to_lowercase();
+    let mut html = format!("<div class=\"verdict {class}\"><b>{word}</b>\n");
+    for reason in reasons.lines() {
+        // A reason that has the overall status need not repeat it.
+        let reason = reason.strip_prefix(&format!("{word}: ")).unwrap_or(reason);
+        let _ = writeln!(html, "<p>{}</p>", escape(reason));
+    }
+    html + "</div>\n"
 }
 
 /// The report of a run.
 pub fn render(outcome: &Outcome) -> String {
-    document(&outcome.scenario.title, &body(outcome))
+    // List the reasons for the verdict first.
+    let verification = (Status::passed_if(outcome.is_clean()), text::verification(outcome));
+    let checks = outcome.checks.iter().map(|check| (check.status, check.sentence.clone()));
+    let mut reasons: Vec<_> = checks.chain([verification]).collect();
+    reasons.sort_by_key(|(status, _)| Reverse(*status));
+
+    let reasons: Vec<_> = reasons.into_iter().map(|(_, sentence)| sentence).collect();
+    let html = verdict(outcome.status(), &reasons.join("\n")) + &body(outcome);
+    document(&outcome.scenario.title, &html)
 }
 
-/// The report without header and style.
+/// The report without its verdict, header and style.
 pub fn body(outcome: &Outcome) -> String {
     let mut body = head(outcome);
     body += &format!("<h2>Times</h2>{}", table(&text::times(outcome)));
@@ -98,17 +120,13 @@ pub fn body(outcome: &Outcome) -> String {
 
 fn head(outcome: &Outcome) -> String {
     let kind = if outcome.is_open_loop { "open loop" } else { "closed loop" };
-    let mut html = banner(&outcome.first_line, outcome.is_noisy);
     let Outcome { scenario, about: About { name, version, ack }, brokers, .. } = outcome;
     let (title, purpose) = (escape(&scenario.title), escape(&scenario.about));
-    html += &format!("<h1>{title} <span class=\"soft\">({kind})</span></h1>\n");
+    let mut html = format!("<h1>{title} <span class=\"soft\">({kind})</span></h1>\n");
     html += &format!("{}<p>{purpose}</p>\n", headline(outcome));
     let broker = format!("{name} {version}, {brokers}. An acknowledgment means {ack}.");
     html += &format!("<p class=\"soft\">{}</p>\n", escape(&broker));
-    html += &banner(&text::verification(outcome), !outcome.is_clean());
-    for check in &outcome.checks {
-        html += &banner(&check.sentence, check.status != Status::Passed);
-    }
+    html += &banner(&outcome.first_line, outcome.is_noisy);
     let closed = (!outcome.is_open_loop).then(|| text::CLOSED.to_owned());
     for warning in closed.into_iter().chain(text::warnings(outcome)) {
         html += &banner(&warning, true);
