@@ -1,6 +1,6 @@
 //! The limits of this process's cgroup, version 1 or 2. Among the group and its ancestors, the tightest limit applies.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use procfs_core::process::MountInfo;
 use procfs_core::{FromBufRead, ProcessCGroups};
@@ -35,17 +35,24 @@ pub struct Cgroup {
 impl Cgroup {
     /// Reads the limits of this process.
     pub fn of_this_process() -> Self {
-        Self::read(&|path| {
-            Some(std::fs::read_to_string(Path::new("/").join(path)).ok()?.trim().to_owned())
-        })
+        Self::read(&read_file)
+    }
+
+    /// Returns the folder of the cgroup that controls a process's block I/O, and then those of its ancestors up to the
+    /// root. The list is empty if the process does not exist, or if no cgroup hierarchy is mounted.
+    pub fn io_folders(process: u32) -> Vec<PathBuf> {
+        let files = |path: &str| match path {
+            "proc/self/cgroup" => read_file(&format!("proc/{process}/cgroup")),
+            _ => read_file(path),
+        };
+        let folders = folders(&files, &mounts(&files), "blkio").unwrap_or_default();
+        folders.iter().map(|folder| Path::new("/").join(folder)).collect()
     }
 
     /// Reads the limits from the files of a machine. `files` gets a path without the leading slash, and returns the
     /// trimmed text.
     pub fn read(files: Files<'_>) -> Self {
-        let mounts = files("proc/self/mountinfo").unwrap_or_default();
-        let mounts: Vec<_> =
-            mounts.lines().filter_map(|line| MountInfo::from_line(line).ok()).collect();
+        let mounts = mounts(files);
         let folders = |controller| folders(files, &mounts, controller).unwrap_or_default();
         let texts = |controller, names: &[&str]| -> Vec<String> {
             let paths = |folder: String| names.iter().map(move |name| format!("{folder}/{name}"));
@@ -107,6 +114,15 @@ impl Cgroup {
             ..self
         }
     }
+}
+
+fn read_file(path: &str) -> Option<String> {
+    Some(std::fs::read_to_string(Path::new("/").join(path)).ok()?.trim().to_owned())
+}
+
+fn mounts(files: Files<'_>) -> Vec<MountInfo> {
+    let text = files("proc/self/mountinfo").unwrap_or_default();
+    text.lines().filter_map(|line| MountInfo::from_line(line).ok()).collect()
 }
 
 /// Returns the folder of the process's group, then those of its ancestors. `controller` is the cgroup v1 controller

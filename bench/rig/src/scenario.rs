@@ -198,6 +198,9 @@ pub struct Brokers {
     /// Whether the brokers have a cluster key. If so, the load uses TLS and logs in as a user with ACL rules.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub secure: bool,
+    /// Limits each broker to this many disk writes per second during the run, as a cloud volume would.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub write_iops: Option<u32>,
     /// Settings as in `corelogd.toml`.
     pub settings: toml::Table,
 }
@@ -208,9 +211,12 @@ pub struct Brokers {
 pub struct Fault {
     pub what: FaultKind,
     pub at_seconds: f64,
-    /// Time until the broker is resumed or restarted. For a join, this is the longest time that the join may go without
+    /// Time until the fault is healed. For a join, this is the longest time that the join may go without
     /// making progress.
     pub for_seconds: f64,
+    /// The writes per second that a slow disk still allows. Only [`FaultKind::SlowDisk`] has this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub write_iops: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -224,9 +230,19 @@ pub enum FaultKind {
     Kill,
     /// Adds a new broker, and then rebalances the cluster.
     Join,
+    /// Limits one broker's disk to [`Fault::write_iops`]. All disk faults of a run hit the same broker: the one that
+    /// leads the first partition when the first of them begins.
+    SlowDisk,
+    /// Holds back all disk writes of that broker.
+    StallDisk,
 }
 
 impl FaultKind {
+    /// Whether this fault needs only the broker's process id, so that it works on any broker on this machine.
+    pub fn is_of_disk(self) -> bool {
+        matches!(self, Self::SlowDisk | Self::StallDisk)
+    }
+
     /// Names the fault in a report.
     pub fn label(self) -> &'static str {
         match self {
@@ -234,6 +250,8 @@ impl FaultKind {
             Self::FreezeFollower => "follower frozen",
             Self::Kill => "leader killed",
             Self::Join => "broker joins",
+            Self::SlowDisk => "slow disk",
+            Self::StallDisk => "disk stalled",
         }
     }
 }
@@ -276,7 +294,7 @@ impl Default for Topics {
 
 impl Default for Brokers {
     fn default() -> Self {
-        Self { count: 1, shards: 0, secure: false, settings: toml::Table::new() }
+        Self { count: 1, shards: 0, secure: false, write_iops: None, settings: toml::Table::new() }
     }
 }
 
@@ -349,14 +367,25 @@ impl Scenario {
         (0..self.topics.count).flat_map(of_topic).collect()
     }
 
-    /// The same scenario, `scale` times as long. Faults last as long as before.
+    /// Whether the run limits any broker's disk, which needs root.
+    pub fn limits_disks(&self) -> bool {
+        self.broker.write_iops.is_some() || self.faults.iter().any(|fault| fault.what.is_of_disk())
+    }
+
+    /// The same scenario, `scale` times as long. Faults last as long as before, except for a slow disk, which is a
+    /// phase of the run rather than an event.
     #[must_use]
     pub fn scaled(mut self, scale: f64) -> Self {
         self.seconds *= scale;
         self.warm_up_seconds *= scale.min(1.0);
         self.schedule = self.schedule.scaled(scale);
         self.readers.catch_up_at_seconds *= scale;
-        self.faults.iter_mut().for_each(|fault| fault.at_seconds *= scale);
+        for fault in &mut self.faults {
+            fault.at_seconds *= scale;
+            if fault.what == FaultKind::SlowDisk {
+                fault.for_seconds *= scale;
+            }
+        }
         self
     }
 
@@ -418,6 +447,11 @@ impl Scenario {
         let streams = u64::from(self.records.producers) * u64::from(self.topics.count);
         within("records.producers x topics.count", streams as f64, 1.0, f64::from(1 << 24))?;
 
+        // The kernel's lowest limit is 2.
+        if let Some(iops) = self.broker.write_iops {
+            within("broker.write_iops", iops.into(), 2.0, 1e7)?;
+        }
+
         // A run injects one fault at a time.
         let mut previous_end = 0.0;
         for fault in &self.faults {
@@ -430,9 +464,21 @@ impl Scenario {
             );
             previous_end = fault.at_seconds + fault.for_seconds;
             ensure!(
-                matches!(fault.what, FaultKind::Freeze | FaultKind::Kill) || self.broker.count > 1,
+                !matches!(fault.what, FaultKind::FreezeFollower | FaultKind::Join)
+                    || self.broker.count > 1,
                 "`faults` need a cluster: set `broker.count` to 3"
             );
+            match (fault.what, fault.write_iops) {
+                (FaultKind::SlowDisk, Some(iops)) => {
+                    let iops_max = self.broker.write_iops.map_or(1e7, f64::from);
+                    within("faults.write_iops", iops.into(), 2.0, iops_max)?;
+                }
+                (FaultKind::SlowDisk, None) => {
+                    bail!("the fault `slow_disk` needs `write_iops`, such as `write_iops = 50`")
+                }
+                (_, Some(_)) => bail!("only the fault `slow_disk` takes `write_iops`"),
+                (_, None) => {}
+            }
         }
         let kills = self.faults.iter().any(|fault| fault.what == FaultKind::Kill);
         if let Some(neighbour) = self.neighbour {

@@ -156,7 +156,9 @@ fn run_scenario(arguments: RunArguments) -> Result<Status> {
     let name = arguments.scenario.as_deref();
     let mut scenario = arguments.load.scenario(name)?.scaled(arguments.scale);
     if let Some(at_seconds) = arguments.freeze_at {
-        scenario.faults = vec![Fault { what: FaultKind::Freeze, at_seconds, for_seconds: 1.0 }];
+        let freeze =
+            Fault { what: FaultKind::Freeze, at_seconds, for_seconds: 1.0, write_iops: None };
+        scenario.faults = vec![freeze];
     }
     scenario.check().context("the scenario of these options")?;
     arguments.gate.admit(&scenario, 1)?;
@@ -198,10 +200,6 @@ fn run_once(
     together: &Together,
     out: &Path,
 ) -> Result<Stored> {
-    ensure!(
-        !target.is_running() || scenario.faults.is_empty(),
-        "`faults` need brokers that this command starts: those of --broker or --profile cannot be stopped"
-    );
     // Reject a start time in the past before spending any time on the baseline.
     together.start_at.map(corelog_rig::run::time_until).transpose()?;
 

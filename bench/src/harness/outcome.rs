@@ -543,6 +543,7 @@ mod tests {
             what: FaultKind::Kill,
             at_seconds: 5.1,
             for_seconds: 2.0,
+            write_iops: None,
         });
         outcome
     }

@@ -12,11 +12,12 @@ use corelog_broker::config::Config;
 use corelog_protocol::batch::Compression;
 use corelog_protocol::checksum::crc32c;
 use corelog_rig::brokers::network::Network;
-use corelog_rig::brokers::{Brokers, Program, all_cores, io};
+use corelog_rig::brokers::{Brokers, Program, Throttle, all_cores, io};
 use corelog_rig::drivers::Driver;
 use corelog_rig::drivers::corelog::Corelog;
 use corelog_rig::interrupt::{Interrupt, Interrupted};
 use corelog_rig::load::neighbour::{self, Site};
+use corelog_rig::report::thousands;
 use corelog_rig::run::{Attempt, Measured, Processes, Progress};
 use corelog_rig::scenario::{FaultKind, Scenario};
 use corelog_rig::{os, run};
@@ -34,7 +35,7 @@ pub struct Target {
     /// Addresses of running brokers (default: start brokers as the scenario specifies)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub broker: Vec<String>,
-    /// Process ids of these brokers, if they run on this machine. Used to measure CPU time and disk reads
+    /// Process ids of these brokers, if they run on this machine. Used to measure CPU time and disk reads, and to limit their disks. A disk fault hits the first one
     #[arg(long, value_delimiter = ',', requires = "running")]
     pub pid: Vec<u32>,
     /// Profile for a running, secured cluster. CORELOG_PROFILE applies only with --broker, so that no load is sent to a
@@ -62,6 +63,28 @@ impl Target {
     /// Whether the brokers are already running. Otherwise the bench starts them.
     pub fn is_running(&self) -> bool {
         !self.broker.is_empty() || self.profile.is_some()
+    }
+
+    /// Checks that the bench can do to the brokers' processes what the scenario asks for.
+    fn check_processes(&self, scenario: &Scenario) -> Result<()> {
+        for pid in &self.pid {
+            let exists = Path::new(&format!("/proc/{pid}")).exists();
+            ensure!(exists, "this machine has no process {pid}");
+        }
+        ensure!(
+            !self.is_running() || scenario.faults.iter().all(|fault| fault.what.is_of_disk()),
+            "these `faults` need brokers that this command starts: those of --broker or --profile cannot be stopped"
+        );
+        if !scenario.limits_disks() {
+            return Ok(());
+        }
+
+        ensure!(
+            !self.is_running() || !self.pid.is_empty(),
+            "to limit the disks of running brokers, run the bench on their machine, and give it their process ids"
+        );
+        // Try it now, before any time is spent on brokers and baselines.
+        Throttle::check().context("run the bench with sudo, or in a privileged container")
     }
 
     /// Addresses of the running brokers, as `host:port`.
@@ -229,12 +252,7 @@ impl Session {
             scenario.neighbour.is_none() || target.driver == Kind::Corelog,
             "a `neighbour` speaks only Corelog's protocol: leave out --driver, or use `corelog-bench neighbours`"
         );
-        for pid in &target.pid {
-            ensure!(
-                Path::new(&format!("/proc/{pid}")).exists(),
-                "this machine has no process {pid}"
-            );
-        }
+        target.check_processes(scenario)?;
 
         let interrupt = Interrupt::catch()?;
         let folder = place::temporary_folder(target.dir.as_deref())?;
@@ -288,6 +306,10 @@ impl Session {
         };
         if let Some(backend) = io_backend {
             label.text += &format!(", I/O by {backend}");
+        }
+
+        if let Some(iops) = scenario.broker.write_iops {
+            label.text += &format!(", limited to {} write IOPS each", thousands(iops.into()));
         }
 
         // Derive the seed from the clock, so that the topic names are new. Brokers that were already running may have
@@ -412,7 +434,7 @@ impl Session {
                 scenario,
             )?),
             #[cfg(feature = "nats")]
-            Kind::Nats => Box::new(super::drivers::nats::Nats::connect(resolved[0])?),
+            Kind::Nats => Box::new(super::drivers::nats::Nats::connect(resolved[0], scenario)?),
             #[cfg(feature = "redis")]
             Kind::Redis => Box::new(super::drivers::redis::Redis::connect(resolved[0])?),
             // `Kind::check` has already rejected drivers that this build lacks.

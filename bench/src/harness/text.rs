@@ -92,6 +92,9 @@ pub fn baseline(outcome: &Outcome) -> String {
         text +=
             &format!(" After the run, it had {rate} records/s, a p50 of {p50} and a p99 of {p99}.");
     }
+    if outcome.scenario.limits_disks() {
+        text += " Its disk had no limit.";
+    }
     if baseline.is_remote {
         text += " It ran on the bench's machine, not on the brokers'.";
     }

@@ -39,6 +39,9 @@ fn a_freeze_shows_in_every_open_loop_and_in_no_closed_loop() {
     let names = succeeds(&mut bench(&["scenarios"]));
     let (mut open, mut closed) = (0, 0);
     for name in names.lines().filter_map(|line| line.split_whitespace().next()) {
+        if name == "iops-limit" && !crate::disks::can_be_limited() {
+            continue;
+        }
         let (result, printed) = frozen(name, folder.path());
         let figures = &result["figures"];
         if result["is_open_loop"] == true {

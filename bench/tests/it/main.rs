@@ -4,6 +4,7 @@
 mod brokers;
 mod compare;
 mod demo;
+mod disks;
 mod freeze;
 mod front_page;
 mod idle_topics;

@@ -1,11 +1,13 @@
 //! Starts and stops the brokers for a measurement, either standalone or as a cluster on this machine. Each broker is a
 //! process with its own data directory, and is killed when the thread that started it exits for any reason.
 //!
-//! [`network`] can cut the connections between brokers. `volume` gives a broker its own file system.
+//! [`network`] can cut the connections between brokers. `volume` gives a broker its own file system, and
+//! [`Throttle`] limits its disk writes.
 
 pub mod io;
 pub mod network;
 mod security;
+mod throttle;
 mod volume;
 
 use std::fs::{self, File};
@@ -21,6 +23,7 @@ use corelog_broker::config::{AdminSettings, Config, KafkaSettings, Listen, NodeL
 use corelog_protocol::ids::BrokerId;
 use network::Network;
 use rustix::process::{Pid, Signal, kill_process};
+pub use throttle::{Throttle, WriteLimit};
 pub use volume::Volume;
 
 use crate::os;
@@ -55,7 +58,7 @@ impl Program {
     }
 }
 
-/// Error context for a host that does not permit mounts or network namespaces.
+/// Error context for a host that does not permit mounts, cgroups or network namespaces.
 #[derive(Debug, thiserror::Error)]
 #[error("{0} need root")]
 pub struct NeedsRoot(&'static str);
@@ -357,6 +360,11 @@ impl Brokers {
     /// The process id, while the broker runs.
     pub fn process(&self, at: usize) -> Option<u32> {
         self.nodes[at].child.as_ref().map(Child::id)
+    }
+
+    /// The process ids of the members that are running.
+    pub fn processes(&self) -> Vec<u32> {
+        self.members().into_iter().filter_map(|at| self.process(at)).collect()
     }
 
     /// Resident memory of the broker's process, or 0 if it is not running.

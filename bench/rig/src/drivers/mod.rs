@@ -30,9 +30,7 @@ pub trait Driver: Send + Sync {
 
     /// Deletes the topics that [`Self::make_topics`] created, even if that call failed halfway. Topics that existed
     /// before are kept.
-    fn delete_topics(&self) -> Result<()> {
-        anyhow::bail!("the driver {} cannot delete topics", self.about().name)
-    }
+    fn delete_topics(&self) -> Result<()>;
 
     /// Creates a producer with its own client. The outcomes of its records go to `deliveries`.
     fn producer(&self, plan: &TopicPlan, deliveries: Arc<Deliveries>) -> Result<Box<dyn Producer>>;

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use corelog::cluster::{ClusterStatusReply, NoPlan, plan_balance};
 
-use super::Run;
+use super::disks::Disks;
 use super::resources::{ResourceMeter, Resources};
 use super::work::WorkMeter;
-use crate::brokers::Brokers;
+use super::{Processes, Run};
+use crate::brokers::{Brokers, WriteLimit};
 use crate::drivers::Driver;
 use crate::faults::{Fault, Injector};
 use crate::scenario::FaultKind;
@@ -17,54 +18,88 @@ use crate::scenario::FaultKind;
 pub fn inflict(
     run: &Run<'_>,
     driver: &dyn Driver,
-    brokers: Option<&mut Brokers>,
+    processes: &mut Processes<'_>,
+    disks: &mut Disks,
     work: &mut WorkMeter,
 ) -> Result<Vec<Resources>> {
-    let Some(brokers) = brokers else { return Ok(Vec::new()) };
     let mut meter = ResourceMeter::default();
     let mut injector = Injector::new(run.content.seed);
+    let mut sick_broker = None;
     for fault in &run.scenario.faults {
-        if !meter.watch_until(run, brokers, fault.at_seconds) {
+        let has_begun = match processes.started() {
+            Some(brokers) => meter.watch_until(run, brokers, fault.at_seconds),
+            None => run.lasts_until(fault.at_seconds),
+        };
+        if !has_begun {
             break;
         }
-        let length = Duration::from_secs_f64(fault.for_seconds);
-        match fault.what {
-            FaultKind::Freeze => {
+
+        match (fault.what, processes.started()) {
+            (FaultKind::SlowDisk | FaultKind::StallDisk, brokers) => {
+                // The bench does not know which given process is which broker, so it takes the first one.
+                let at = match (sick_broker, brokers) {
+                    (Some(at), _) => at,
+                    (None, Some(brokers)) => leader(driver, brokers)?,
+                    (None, None) => 0,
+                };
+                sick_broker = Some(at);
+                let process = processes.ids().and_then(|ids| ids.get(at).copied());
+                let limit = fault.write_iops.map_or(WriteLimit::Stalled, WriteLimit::Iops);
+                disks.limit(process.context("the broker's process id is unknown")?, limit)?;
+            }
+            (_, None) => bail!("this fault needs brokers that the bench has started"),
+            (FaultKind::Freeze, Some(brokers)) => {
                 for at in brokers.members() {
                     injector.begin(brokers, Fault::Pause, at)?;
                 }
             }
-            FaultKind::FreezeFollower => {
+            (FaultKind::FreezeFollower, Some(brokers)) => {
                 let leader = leader(driver, brokers)?;
                 let follower = brokers.members().into_iter().find(|at| *at != leader);
                 let follower = follower.context("the cluster has no follower")?;
                 injector.begin(brokers, Fault::Pause, follower)?;
             }
-            FaultKind::Kill => {
+            (FaultKind::Kill, Some(brokers)) => {
                 let victim = leader(driver, brokers)?;
                 work.add(driver.shards()?);
                 injector.begin(brokers, Fault::Kill, victim)?;
                 work.add(driver.shards()?);
             }
-            FaultKind::Join => {
+            (FaultKind::Join, Some(brokers)) => {
                 let joined = brokers.add()?;
-                let client = brokers.admin_client()?;
-                // Wait until the controller sees the new broker as alive, because the balance plan would otherwise
-                // leave that broker out.
-                let plan = |status: &ClusterStatusReply| match status.broker(brokers.id(joined)) {
-                    Some(broker) if broker.is_alive == Some(true) => plan_balance(status),
-                    _ => Err(NoPlan::SpaceNotKnown { broker: brokers.id(joined) }),
-                };
-                let balanced =
-                    client.admin().carry_out_plan(plan, length, |_| meter.sample(run, brokers));
-                balanced.context("the balance after the join")?;
+                disks.reset(&brokers.processes())?;
+                let timeout = Duration::from_secs_f64(fault.for_seconds);
+                rebalance(brokers, joined, timeout, || meter.sample(run, brokers))?;
                 continue;
             }
         }
-        std::thread::sleep(length);
-        injector.end_all(brokers)?;
+
+        // Ctrl-C ends the fault early.
+        run.lasts_until(run.now() as f64 / 1e9 + fault.for_seconds);
+        if let Some(brokers) = processes.started() {
+            injector.end_all(brokers)?;
+        }
+        disks.reset(&processes.ids().unwrap_or_default())?;
     }
-    Ok(meter.finish(run, brokers))
+    Ok(processes.started().map(|brokers| meter.finish(run, brokers)).unwrap_or_default())
+}
+
+/// Gives a broker that has just joined its share of the replicas. Fails after `timeout` without progress.
+fn rebalance(
+    brokers: &Brokers,
+    joined: usize,
+    timeout: Duration,
+    mut on_progress: impl FnMut(),
+) -> Result<()> {
+    // Wait until the controller sees the new broker as alive, because the balance plan would otherwise leave that
+    // broker out.
+    let id = brokers.id(joined);
+    let plan = |status: &ClusterStatusReply| match status.broker(id) {
+        Some(broker) if broker.is_alive == Some(true) => plan_balance(status),
+        _ => Err(NoPlan::SpaceNotKnown { broker: id }),
+    };
+    let balanced = brokers.admin_client()?.admin().carry_out_plan(plan, timeout, |_| on_progress());
+    balanced.map(drop).context("the balance after the join")
 }
 
 /// Index of the broker that leads the first partition. If there is no leader, returns the index of the first broker.

@@ -4,6 +4,7 @@
 //! The threads communicate through mailboxes that are drained every few milliseconds, so that neither a sender nor a
 //! client waits for the results thread. Meanwhile, the caller's thread is free to act on the brokers.
 
+mod disks;
 mod faults;
 mod jitter;
 mod machine;
@@ -426,6 +427,10 @@ pub fn measure(
     let clock = prepared.run.clock;
     let began = crate::unix_seconds() + clock.until(0).as_secs();
 
+    // The limits begin only now, so that they do not slow down the creation of the topics.
+    let mut disks = disks::Disks::new(scenario);
+    disks.reset(&processes.ids().unwrap_or_default())?;
+
     let mut work = work::WorkMeter::new(driver.shards()?);
     let cpu_before = processes.cpu_seconds();
     let read_before = processes.disk_read_bytes();
@@ -451,12 +456,13 @@ pub fn measure(
                     }
                     Ok((machine, interrupt.is_raised().then(|| run.now() as f64 / 1e9)))
                 });
-                let resources = faults::inflict(run, driver, processes.started(), &mut work);
+                let resources = faults::inflict(run, driver, &mut processes, &mut disks, &mut work);
                 let resources = resources.inspect_err(|_| run.advance(Phase::Over))?;
                 let (machine, interrupted_at) = join(watching)?;
                 Ok((resources, machine, interrupted_at))
             })
         })?;
+    drop(disks);
 
     // If the consumer never worked, the setup is wrong. If the consumer failed later, that failure is part of the
     // result.

@@ -55,9 +55,7 @@ impl Processes<'_> {
 
     pub fn ids(&self) -> Option<Vec<u32>> {
         let ids: Vec<u32> = match self {
-            Self::Started(brokers) => {
-                brokers.members().into_iter().filter_map(|at| brokers.process(at)).collect()
-            }
+            Self::Started(brokers) => brokers.processes(),
             Self::Given(ids) => ids.to_vec(),
         };
         (!ids.is_empty()).then_some(ids)

@@ -71,6 +71,7 @@ text { font-family: system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; font-si
 .port { fill: #54b4f0; stroke: #54b4f0; }
 .kafka { fill: #d4760a; stroke: #d4760a; }
 .redis { fill: #b0469b; stroke: #b0469b; }
+.nats { fill: #1a7f37; stroke: #1a7f37; }
 .baseline { fill: #818b98; stroke: #818b98; }
 .unflushed { fill-opacity: 0.2; }
 .line { fill: none; stroke-width: 2; }
@@ -91,6 +92,7 @@ fn class_of(side: &str) -> &'static str {
         super::NATIVE_PORT => "native",
         super::KAFKA_PORT => "port",
         super::REDIS => "redis",
+        super::NATS => "nats",
         super::BASELINE => "baseline",
         super::AS_CONFIGURED => "kafka unflushed",
         _ => "kafka",
@@ -399,6 +401,9 @@ impl Picture {
         }
         if let Some(redis) = sides().find(|side| side.name == super::REDIS) {
             setup.push(format!("Redis {}.", redis.about.version));
+        }
+        if let Some(nats) = sides().find(|side| side.name == super::NATS) {
+            setup.push(format!("NATS {}.", nats.about.version));
         }
 
         let mut notes = vec![method.join(" "), setup.join(" ")];

@@ -1,4 +1,4 @@
-//! Runs one scenario against Corelog's native port, Corelog's Kafka port and other Kafka brokers, and writes one
+//! Runs one scenario against Corelog's native port, Corelog's Kafka port, Kafka, Redis and NATS, and writes one
 //! report.
 //!
 //! The sides are measured alternately, so that slow drift in the machine affects all of them. A short burst of noise
@@ -33,6 +33,7 @@ const NATIVE_PORT: &str = "Corelog, native port";
 const KAFKA_PORT: &str = "Corelog, Kafka port";
 const FLUSHING: &str = "Kafka, flushing";
 const REDIS: &str = "Redis Streams";
+const NATS: &str = "NATS JetStream";
 /// Name of the bare loop, which only receives, writes, fsyncs and responds.
 const BASELINE: &str = "Baseline (bare server)";
 /// Name of the side on which Kafka's own settings decide when to fsync.
@@ -62,7 +63,7 @@ pub struct Arguments {
     /// Addresses of the Kafka cluster to compare with (default: only Corelog's two ports)
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     kafka: Vec<String>,
-    /// Process ids of that Kafka cluster, if it runs on this machine. Used to measure CPU time and disk reads
+    /// Process ids of that Kafka cluster, if it runs on this machine. Used to measure CPU time and disk reads, and to limit disks
     #[arg(long, value_name = "PID", value_delimiter = ',', requires = "kafka")]
     kafka_pid: Vec<u32>,
     /// Description of that Kafka cluster for the report, such as "Kafka 4.4.0 on three hosts"
@@ -71,6 +72,18 @@ pub struct Arguments {
     /// Address of a Redis server to compare with
     #[arg(long, value_name = "HOST:PORT")]
     redis: Option<String>,
+    /// Process id of that Redis server, if it runs on this machine
+    #[arg(long, value_name = "PID", requires = "redis")]
+    redis_pid: Option<u32>,
+    /// Address of a NATS server with JetStream to compare with. For a cluster, one server is enough
+    #[arg(long, value_name = "HOST:PORT")]
+    nats: Option<String>,
+    /// Process ids of the NATS servers, if they run on this machine
+    #[arg(long, value_name = "PID", value_delimiter = ',', requires = "nats")]
+    nats_pid: Vec<u32>,
+    /// Description of the NATS servers for the report, such as "with sync_interval: always"
+    #[arg(long, value_name = "TEXT", requires = "nats")]
+    nats_label: Option<String>,
     /// Also measure this machine's baseline in each round: a bare loop under the same load
     #[arg(long, alias = "floor")]
     baseline: bool,
@@ -177,8 +190,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         .check()
         .with_context(|| format!("{} with --scale {}", arguments.scenario, arguments.scale))?;
     ensure!(
-        scenario.faults.is_empty(),
-        "`faults` cannot strike all sides alike: use `run`, which with `--driver kafka` measures Corelog's Kafka port"
+        scenario.faults.iter().all(|fault| fault.what.is_of_disk()),
+        "only disk `faults` can strike all sides alike: use `run`, which with `--driver kafka` measures Corelog's Kafka port"
     );
     let began_unix_seconds = unix_seconds();
     let mut sides = start_sides(arguments, &scenario)?;
@@ -226,56 +239,62 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
 /// Starts all sides. Corelog comes first, because starting it divides up the cores, and all sides must use the same
 /// cores for their load.
 fn start_sides(arguments: &Arguments, scenario: &Scenario) -> Result<Vec<Side>> {
-    let start = |name: &'static str,
-                 driver,
-                 addresses: &[String],
-                 pids: &[u32],
-                 level|
-     -> Result<Side> {
-        let (dir, binary) = (arguments.dir.clone(), arguments.binary.clone());
-        let target = Target {
-            dir,
-            binary,
-            driver,
-            broker: addresses.to_vec(),
-            pid: pids.to_vec(),
-            ..Target::default()
-        };
-        let mut scenario = scenario.clone();
-        scenario.records.level = level;
-        let session = Session::start(&target, &scenario).context(name)?;
-        let about = session.driver(&scenario).context(name)?.about();
-        let brokers = session.label.text.clone();
-        let result =
-            SideResult { name: name.into(), about, brokers, is_verified: true, rounds: Vec::new() };
-        Ok(Side { session, scenario, result })
+    let Arguments { dir, binary, .. } = arguments;
+    let target = |driver, addresses: &[String], pids: &[u32]| Target {
+        dir: dir.clone(),
+        binary: binary.clone(),
+        driver,
+        broker: addresses.to_vec(),
+        pid: pids.to_vec(),
+        ..Target::default()
     };
-    let level = scenario.records.level;
+    let native = target(Kind::Corelog, &arguments.corelog, &[]);
+    let kafka_port = target(Kind::Kafka, &arguments.corelog_kafka, &[]);
     let mut sides = vec![
-        start(NATIVE_PORT, Kind::Corelog, &arguments.corelog, &[], level)?,
-        start(KAFKA_PORT, Kind::Kafka, &arguments.corelog_kafka, &[], level)?,
+        Side::start(NATIVE_PORT, &native, scenario, None)?,
+        Side::start(KAFKA_PORT, &kafka_port, scenario, None)?,
     ];
-    if arguments.redis.is_some() {
-        sides.push(start(REDIS, Kind::Redis, arguments.redis.as_slice(), &[], level)?);
+
+    let redis = target(Kind::Redis, arguments.redis.as_slice(), arguments.redis_pid.as_slice());
+    if redis.is_running() {
+        sides.push(Side::start(REDIS, &redis, scenario, None)?);
     }
-    if arguments.kafka.is_empty() {
-        return Ok(sides);
+    let nats = target(Kind::Nats, arguments.nats.as_slice(), &arguments.nats_pid);
+    if nats.is_running() {
+        sides.push(Side::start(NATS, &nats, scenario, arguments.nats_label.as_deref())?);
     }
 
-    let first_of_kafka = sides.len();
-    let pids = arguments.kafka_pid.as_slice();
     // Kafka usually runs without fsync, so a durable scenario gets two Kafka sides: one with the same guarantee, and
     // one with the usual settings.
-    if level.is_durable() {
-        sides.push(start(FLUSHING, Kind::Kafka, &arguments.kafka, pids, level)?);
+    let kafka = target(Kind::Kafka, &arguments.kafka, &arguments.kafka_pid);
+    let (level, description) = (scenario.records.level, arguments.kafka_label.as_deref());
+    if kafka.is_running() && level.is_durable() {
+        sides.push(Side::start(FLUSHING, &kafka, scenario, description)?);
     }
-    let in_memory =
-        if level.is_quorum() { Durability::QuorumMemory } else { Durability::LeaderMemory };
-    sides.push(start(AS_CONFIGURED, Kind::Kafka, &arguments.kafka, pids, in_memory)?);
-    if let Some(label) = &arguments.kafka_label {
-        sides[first_of_kafka..].iter_mut().for_each(|side| side.result.brokers.clone_from(label));
+    if kafka.is_running() {
+        let mut in_memory = scenario.clone();
+        in_memory.records.level =
+            if level.is_quorum() { Durability::QuorumMemory } else { Durability::LeaderMemory };
+        sides.push(Side::start(AS_CONFIGURED, &kafka, &in_memory, description)?);
     }
     Ok(sides)
+}
+
+impl Side {
+    /// `description` replaces the bench's own description of the brokers in the report.
+    fn start(
+        name: &'static str,
+        target: &Target,
+        scenario: &Scenario,
+        description: Option<&str>,
+    ) -> Result<Self> {
+        let session = Session::start(target, scenario).context(name)?;
+        let about = session.driver(scenario).context(name)?.about();
+        let brokers = description.unwrap_or(&session.label.text).to_owned();
+        let result =
+            SideResult { name: name.into(), about, brokers, is_verified: true, rounds: Vec::new() };
+        Ok(Self { session, scenario: scenario.clone(), result })
+    }
 }
 
 impl Round {

@@ -15,6 +15,8 @@ use corelog_rig::drivers::{
     TopicPlan,
 };
 use corelog_rig::history::Partition;
+use corelog_rig::mailbox::Mailbox;
+use corelog_rig::scenario::Scenario;
 use futures_lite::StreamExt;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc::{Receiver, UnboundedReceiver, UnboundedSender, channel, unbounded_channel};
@@ -30,13 +32,17 @@ pub struct Nats {
     runtime: Arc<Runtime>,
     client: Client,
     address: SocketAddr,
+    replicas: usize,
+    /// The streams that this driver has created.
+    created: Mailbox<String>,
 }
 
 impl Nats {
-    pub fn connect(address: SocketAddr) -> Result<Self> {
+    pub fn connect(address: SocketAddr, scenario: &Scenario) -> Result<Self> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let client = runtime.block_on(async_nats::connect(address.to_string()))?;
-        Ok(Self { runtime: Arc::new(runtime), client, address })
+        let (replicas, created) = (scenario.broker.replicas(), Mailbox::default());
+        Ok(Self { runtime: Arc::new(runtime), client, address, replicas, created })
     }
 
     /// Opens a new connection.
@@ -52,9 +58,11 @@ impl Driver for Nats {
         About {
             name: "nats jetstream".into(),
             version: self.client.server_info().version,
-            ack: "in the page cache of one server (file store); flushed every two minutes unless the server's \
-                  `jetstream.sync_interval` says otherwise, which a client cannot ask"
-                .into(),
+            ack: format!(
+                "stored by a file stream with replication factor {}, and fsynced only if the servers \
+                 have `sync_interval: always`",
+                self.replicas
+            ),
         }
     }
 
@@ -65,13 +73,25 @@ impl Driver for Nats {
             let name = plan.stream(topic, partition);
             let config = stream::Config {
                 name: name.clone(),
-                subjects: vec![name],
+                subjects: vec![name.clone()],
+                num_replicas: self.replicas,
                 max_bytes: plan.retention_bytes.map_or(-1, |bytes| bytes as i64),
                 max_age: std::time::Duration::from_millis(plan.retention_ms.unwrap_or(0)),
                 storage: stream::StorageType::File,
                 ..stream::Config::default()
             };
             self.runtime.block_on(context.create_stream(config))?;
+            self.created.push(name);
+        }
+        Ok(())
+    }
+
+    fn delete_topics(&self) -> Result<()> {
+        let mut names = Vec::new();
+        self.created.take(&mut names);
+        let context = self.context()?;
+        for name in names {
+            self.runtime.block_on(context.delete_stream(name))?;
         }
         Ok(())
     }

@@ -79,9 +79,12 @@ pub struct LoadOptions {
     /// How long a client may wait to fill a batch, such as 5ms (default: 0s)
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     linger: Option<Duration>,
-    /// Brokers to start on this machine. For a running Kafka: the replication factor, at most 3 (default: 1)
+    /// Brokers to start on this machine. For a running Kafka or NATS: the replication factor, at most 3 (default: 1)
     #[arg(long, value_name = "N")]
     brokers: Option<usize>,
+    /// Limit each broker to this many disk writes per second, as a cloud volume does. Needs root (default: no limit)
+    #[arg(long, value_name = "N")]
+    write_iops: Option<u32>,
 }
 
 impl LoadOptions {
@@ -184,6 +187,7 @@ impl LoadOptions {
             self.consumer_work.map(|time| time.as_micros().try_into().unwrap_or(u32::MAX)),
         );
         replace(&mut broker.count, self.brokers);
+        replace(&mut broker.write_iops, self.write_iops.map(Some));
     }
 }
 
