@@ -11,7 +11,7 @@
 //! tag 7 LaneFence:          lane u32, epoch u64
 //! tag 8 LaneLeader:         lane u32, epoch u64, broker u32, position
 //! tag 9 LaneReassigned:     lane u32, epoch u64
-//! tag 10 LaneForceReplicas: lane u32, epoch u64, set
+//! tag 10 is reserved. No release has written it.
 //! tag 11 LaneSetTransfer:   lane u32, epoch u64, broker u32 (0: cancel)
 //! tag 12 LaneFinishTransfer: lane u32, epoch u64, transfer u64
 //! tag 13 BrokerDrain:       broker u32, is it draining u8
@@ -228,12 +228,6 @@ pub enum Command {
         lane: LaneId,
         epoch: Epoch,
     },
-    /// Replaces the replica set immediately. The epoch begins without a leader.
-    LaneForceReplicas {
-        lane: LaneId,
-        epoch: Epoch,
-        replicas: Arc<[LaneReplica]>,
-    },
     /// Starts a leadership transfer from the leader of this epoch. `None` cancels the transfer or reassignment in
     /// progress.
     LaneSetTransfer {
@@ -255,7 +249,7 @@ pub enum Command {
         to: BrokerId,
     },
     /// Starts a reassignment of replicas. New replicas first copy the log as learners; then the next epoch begins with
-    /// this replica set. In contrast, `LaneForceReplicas` does not wait for the copy.
+    /// this replica set.
     LaneReassign {
         lane: LaneId,
         epoch: Epoch,
@@ -384,7 +378,6 @@ variants!(Command {
     7 => LaneFence { lane, epoch },
     8 => LaneLeader { lane, epoch, broker, position },
     9 => LaneReassigned { lane, epoch },
-    10 => LaneForceReplicas { lane, epoch, replicas(read_set) },
     11 => LaneSetTransfer { lane, epoch, to },
     12 => LaneFinishTransfer { lane, epoch, number },
     13 => BrokerDrain { id, is_draining },
@@ -532,7 +525,6 @@ mod tests {
             Command::LaneFence { lane, epoch },
             Command::LaneLeader { lane, epoch, broker: BrokerId(2), position },
             Command::LaneReassigned { lane, epoch },
-            Command::LaneForceReplicas { lane, epoch, replicas: set(&[(2, 0), (4, 1)]) },
             Command::LaneSetTransfer { lane, epoch, to: Some(BrokerId(1)) },
             Command::LaneSetTransfer { lane, epoch, to: None },
             Command::LaneFinishTransfer { lane, epoch, number: 77 },

@@ -434,9 +434,6 @@ impl State {
                 self.appoint_leader(*lane, *epoch, *broker, *position)
             }
             Command::LaneReassigned { lane, epoch } => self.finish_reassignment(*lane, *epoch),
-            Command::LaneForceReplicas { lane, epoch, replicas } => {
-                self.force_replicas(*lane, *epoch, replicas)
-            }
             Command::LaneSetTransfer { lane, epoch, to } => self.set_transfer(*lane, *epoch, *to),
             Command::LanePreferLeader { lane, epoch, to } => self.prefer_leader(*lane, *epoch, *to),
             Command::LaneReassign { lane, epoch, replicas } => {

@@ -153,14 +153,15 @@ fn cluster() -> Vec<Command> {
     commands.extend([
         Command::Boot { lanes: vec![set([1, 2, 3]), set([2, 3, 1])] },
         lead(1, 2),
-        Command::LaneForceReplicas { lane, epoch: Epoch(2), replicas: set([2, 3, 4]) },
+        Command::LaneReassign { lane, epoch: Epoch(1), replicas: set([2, 3, 4]) },
+        Command::LaneFinishTransfer { lane, epoch: Epoch(1), number: 7 },
         Command::LaneFence { lane, epoch: Epoch(3) },
         lead(3, 4),
         Command::LaneReassigned { lane, epoch: Epoch(3) },
         Command::LanePreferLeader { lane, epoch: Epoch(3), to: BrokerId(2) },
         Command::LaneSetTransfer { lane, epoch: Epoch(3), to: None },
         Command::LaneReassign { lane, epoch: Epoch(3), replicas: set([4, 3, 1]) },
-        Command::LaneFinishTransfer { lane, epoch: Epoch(3), number: 13 },
+        Command::LaneFinishTransfer { lane, epoch: Epoch(3), number: 14 },
         Command::BrokerRemove { id: BrokerId(1) },
         Command::BrokerRemove { id: BrokerId(4) },
     ]);

@@ -195,7 +195,7 @@ pub(super) mod tests {
     use corelog_protocol::ids::Incarnation;
 
     use super::*;
-    use crate::state::lanes::tests::cluster;
+    use crate::state::lanes::tests::{cluster, lead_and_settle, switch_replicas};
 
     pub fn broker(id: u32) -> BrokerRecord {
         BrokerRecord {
@@ -340,32 +340,22 @@ pub(super) mod tests {
         assert_eq!(state.apply(&Command::BrokerRemove { id: BrokerId(1) }), last);
     }
 
-    /// Appoints the first replica as leader and completes the reassignment.
-    fn lead_and_settle(state: &mut State, lane: LaneId) {
-        let record = state.lane(lane).expect("it is there");
-        let (epoch, broker) = (record.epoch, record.replicas[0].broker);
-        let position = corelog_protocol::ids::Position::default();
-        state.apply(&Command::LaneLeader { lane, epoch, broker, position });
-        state.apply(&Command::LaneReassigned { lane, epoch });
-    }
-
     #[test]
     fn broker_in_previous_replica_set_cannot_be_removed() {
         let mut state = cluster(4);
         let remove = Command::BrokerRemove { id: BrokerId(1) };
         let lane = LaneId(1);
         for id in [LaneId(2), LaneId(3), LaneId(4), lane] {
-            lead_and_settle(&mut state, id);
+            lead_and_settle(&mut state, id, 4);
+            lead_and_settle(&mut state, id, 3);
             let in_the_way = FailedPrecondition::HasReplicas { lane, broker: BrokerId(1) };
             assert_eq!(state.apply(&remove), Outcome::PreconditionFailed(in_the_way));
             let replicas = crate::usage::Usage::default()
                 .replicas_on(&state, id, &[2, 3, 4].map(BrokerId))
                 .expect("known");
-            let epoch = state.lane(id).expect("it is there").epoch.next();
-            let change = Command::LaneForceReplicas { lane: id, epoch, replicas };
-            assert_eq!(state.apply(&change), Outcome::Applied);
+            switch_replicas(&mut state, id, replicas);
             assert_eq!(state.apply(&remove), Outcome::PreconditionFailed(in_the_way));
-            lead_and_settle(&mut state, id);
+            lead_and_settle(&mut state, id, 2);
         }
         assert_eq!(state.apply(&remove), Outcome::Applied);
     }

@@ -311,25 +311,6 @@ impl State {
             _ => Outcome::Invalid,
         }
     }
-
-    /// Replaces the replica set immediately, without waiting for the leader, and begins a new epoch. Rejected while the
-    /// previous set still counts toward quorums (rule 5).
-    pub(super) fn force_replicas(
-        &mut self,
-        id: LaneId,
-        epoch: Epoch,
-        replicas: &Arc<[LaneReplica]>,
-    ) -> Outcome {
-        let is_set = is_valid_replica_set(replicas) && self.are_on_known_brokers(replicas);
-        match self.replicated(id) {
-            Some(lane) if epoch > lane.epoch && lane.previous_replicas.is_none() && is_set => self
-                .change(id, |lane| {
-                    lane.transfer = None;
-                    lane.switch_replicas(epoch, replicas);
-                }),
-            _ => Outcome::Invalid,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -13,8 +13,8 @@ fn set(brokers: &[u32]) -> Arc<[LaneReplica]> {
     brokers.iter().map(replica).collect()
 }
 
-/// Brokers 1 to `count`, each the preferred leader of one lane. Broker 3 leads lane 1, lane 2 was reassigned by
-/// force, and the remaining lanes are new.
+/// Brokers 1 to `count`, each the preferred leader of one lane. Broker 3 leads lane 1, lane 2 is in epoch 4
+/// with an unfinished reassignment, and the remaining lanes are new.
 pub fn cluster(count: u32) -> State {
     let mut state = State::default();
     for id in 1..=count {
@@ -24,10 +24,29 @@ pub fn cluster(count: u32) -> State {
     let boot = boot_command(&brokers, 1, 3);
     assert_eq!(state.apply(&boot), Outcome::Done(TopicId(0)));
     assert_eq!(state.apply(&lead(1, 3)), Outcome::Applied);
-    let replicas = set(&[2, 3, 1]);
-    let change = Command::LaneForceReplicas { lane: LaneId(2), epoch: Epoch(4), replicas };
-    assert_eq!(state.apply(&change), Outcome::Applied);
+
+    let lane = LaneId(2);
+    lead_and_settle(&mut state, lane, 2);
+    switch_replicas(&mut state, lane, set(&[2, 3]));
+    state.apply(&Command::LaneFence { lane, epoch: Epoch(3) });
+    lead_and_settle(&mut state, lane, 2);
+    switch_replicas(&mut state, lane, set(&[2, 3, 1]));
     state
+}
+
+/// Appoints a leader if the lane has none, and completes its reassignment if it has one.
+pub fn lead_and_settle(state: &mut State, lane: LaneId, broker: u32) {
+    let (epoch, broker) = (state.lane(lane).unwrap().epoch, BrokerId(broker));
+    state.apply(&Command::LaneLeader { lane, epoch, broker, position: Position::default() });
+    state.apply(&Command::LaneReassigned { lane, epoch });
+}
+
+/// Carries a reassignment as far as the first epoch of the new replica set, which has no leader yet.
+pub fn switch_replicas(state: &mut State, lane: LaneId, replicas: Arc<[LaneReplica]>) {
+    let epoch = state.lane(lane).unwrap().epoch;
+    assert_eq!(state.apply(&Command::LaneReassign { lane, epoch, replicas }), Outcome::Applied);
+    let number = state.lane(lane).unwrap().transfer.unwrap().number;
+    assert_eq!(state.apply(&Command::LaneFinishTransfer { lane, epoch, number }), Outcome::Applied);
 }
 
 fn enter(epoch: u64) -> Command {
@@ -42,10 +61,6 @@ fn lead(epoch: u64, broker: u32) -> Command {
 
 fn settled(epoch: u64) -> Command {
     Command::LaneReassigned { lane: LANE, epoch: Epoch(epoch) }
-}
-
-fn replicas(epoch: u64, brokers: &[u32]) -> Command {
-    Command::LaneForceReplicas { lane: LANE, epoch: Epoch(epoch), replicas: set(brokers) }
 }
 
 /// Asserts that the command is refused and changes only the version.
@@ -99,37 +114,31 @@ fn leader_is_appointed_only_once_and_only_in_the_epoch_of_its_election() {
 #[test]
 fn previous_replica_set_counts_until_the_new_leader_has_committed() {
     let mut state = cluster(4);
-    for command in [
-        replicas(1, &[2, 3, 4]),
-        replicas(2, &[2, 3, 5]),
-        replicas(2, &[2, 3, 3]),
-        replicas(2, &[]),
-        settled(1),
-    ] {
-        assert_refused(&mut state, &command);
-    }
+    assert_refused(&mut state, &settled(1));
     let old = Arc::clone(&state.lane(LANE).unwrap().replicas);
-    assert_eq!(state.apply(&replicas(2, &[2, 3, 4])), Outcome::Applied);
+    switch_replicas(&mut state, LANE, set(&[2, 3, 4]));
     let record = state.lane(LANE).unwrap();
     assert_eq!(
         (&record.replicas, &record.previous_replicas),
         (&set(&[2, 3, 4]), &Some(Arc::clone(&old)))
     );
     assert_eq!(lane(&state), (2, None));
-    // A removed replica cannot lead, and a second reassignment waits for the first.
+    // A removed replica cannot lead.
     assert_refused(&mut state, &lead(2, 1));
-    assert_refused(&mut state, &replicas(3, &[1, 2, 3]));
     assert_refused(&mut state, &settled(2));
     // The previous set still counts in the next epoch.
     assert_eq!(state.apply(&enter(3)), Outcome::Applied);
     assert_eq!(state.lane(LANE).unwrap().previous_replicas, Some(old));
     assert_eq!(state.apply(&lead(3, 4)), Outcome::Applied);
     assert_refused(&mut state, &settled(2));
-    assert_refused(&mut state, &replicas(4, &[1, 2, 3]));
+    // A second reassignment waits for the first.
+    let second = Command::LaneReassign { lane: LANE, epoch: Epoch(3), replicas: set(&[4, 1, 2]) };
+    let is_busy = FailedPrecondition::ReassignmentInProgress { lane: LANE };
+    assert_comes_to(&mut state, &second, Outcome::PreconditionFailed(is_busy));
     assert_eq!(state.apply(&settled(3)), Outcome::Applied);
     assert_refused(&mut state, &settled(3));
     assert_eq!(lane(&state), (3, Some(4)));
-    assert_eq!(state.apply(&replicas(4, &[1, 2, 3])), Outcome::Applied);
+    assert_eq!(state.apply(&second), Outcome::Applied);
 }
 
 #[test]
@@ -327,7 +336,7 @@ fn lane_with_one_replica_keeps_its_leader_forever() {
     for id in 1..=3 {
         state.apply(&Command::BrokerRegister { record: broker(id) });
     }
-    for command in [enter(1), lead(1, 1), replicas(1, &[1, 2, 3]), settled(0)] {
+    for command in [enter(1), lead(1, 1), settled(0)] {
         assert_refused(&mut state, &command);
     }
 }
