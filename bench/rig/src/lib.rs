@@ -1,6 +1,6 @@
 //! The toolkit for running real brokers, shared by the bench and the system tests.
 //!
-//! - [`brokers`] starts and stops processes, and [`bucket`] gives them an object store.
+//! - [`brokers`] starts and stops processes, and [`bucket`] attaches an object store to them.
 //! - [`run`] sends a [`scenario`]'s load through one of the [`drivers`], and [`history`] checks every record.
 //! - [`verdict`] compares the samples of two runs.
 //! - [`faults`] kills, freezes and isolates brokers. Safety tests start from [`faults::prove`].

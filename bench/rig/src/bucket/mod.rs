@@ -1,7 +1,5 @@
 //! Tiered storage for the brokers under test: bucket operations that block until they have taken effect.
 
-mod minio;
-
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -9,7 +7,6 @@ use corelog::Client;
 use corelog::bucket::{
     BucketAction, BucketActivity, BucketOperate, BucketState, BucketStatusReply,
 };
-pub use minio::MinIo;
 
 use crate::brokers::Brokers;
 

@@ -8,7 +8,6 @@ use std::{fs, thread};
 
 use anyhow::{Context, Result, ensure};
 use corelog_rig::brokers::{Brokers, base_config};
-use corelog_rig::bucket::MinIo;
 use corelog_rig::drivers::corelog::Corelog;
 use corelog_rig::faults::{Fault, Injector, read_everything, report, wait_for_all};
 use corelog_rig::history::History;
@@ -20,6 +19,7 @@ use corelog_rig::{eventually, os};
 
 use crate::support::bank::Bank;
 use crate::support::hosts::log_in;
+use crate::support::minio::MinIo;
 use crate::support::mixed_load::MixedLoad;
 use crate::support::shell::{Shell, is_caught_up};
 use crate::support::{corelogd, in_folder, scaled, seed};

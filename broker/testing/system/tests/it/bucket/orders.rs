@@ -7,11 +7,11 @@ use anyhow::Result;
 use corelog_base::io::bucket::{BucketDone, BucketErrorKind, BucketRequest};
 use corelog_object_store::Worker;
 use corelog_rig::brokers::withhold_variables;
-use corelog_rig::bucket::MinIo;
 use corelog_rig::os;
 use corelog_testkit::bucket::check_requests;
 
 use crate::support::in_folder;
+use crate::support::minio::MinIo;
 
 /// The URL of an empty folder in a store. Without it, the test starts MinIO.
 const URL: &str = "CORELOG_TEST_BUCKET";

@@ -4,10 +4,10 @@ use std::path::Path;
 
 use anyhow::Result;
 use corelog_rig::brokers::{Brokers, base_config};
-use corelog_rig::bucket::MinIo;
 use corelog_rig::faults::Injector;
 
 use crate::support::bank::Bank;
+use crate::support::minio::MinIo;
 use crate::support::shell::Shell;
 use crate::support::{corelogd, in_folder, scaled, seed};
 

@@ -8,12 +8,13 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use corelog::{Client, Offset, Position, Record};
 use corelog_rig::brokers::{Brokers, base_config};
-use corelog_rig::bucket::{MinIo, attach, checkpoint};
+use corelog_rig::bucket::{attach, checkpoint};
 use corelog_rig::faults::{Fault, Injector};
 use corelog_rig::kafka::{Connection, topic_name};
 use corelog_rig::{PATIENCE, eventually, os};
 
 use super::restore::prepare;
+use crate::support::minio::MinIo;
 use crate::support::shell::Shell;
 use crate::support::{corelogd, in_folder, scaled, seed};
 

@@ -2,6 +2,7 @@
 
 pub mod bank;
 pub mod hosts;
+pub mod minio;
 pub mod mixed_load;
 pub mod shell;
 

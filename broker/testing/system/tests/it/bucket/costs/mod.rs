@@ -14,9 +14,9 @@ use anyhow::{Context, Result};
 use corelog::{Client, Record};
 use corelog_broker::config::Config;
 use corelog_rig::brokers::Brokers;
-use corelog_rig::bucket::{self, MinIo};
-use corelog_rig::{os, unix_nanos};
+use corelog_rig::{bucket, os, unix_nanos};
 
+use crate::support::minio::MinIo;
 use crate::support::{corelogd, in_folder, scaled};
 
 /// Size of a record in a load of 800 GB and ten million records a day.

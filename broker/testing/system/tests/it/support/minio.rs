@@ -8,10 +8,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use corelog_rig::brokers::network::Network;
+use corelog_rig::{os, until};
 use rustix::process::{Pid, Signal, kill_process};
-
-use crate::brokers::network::Network;
-use crate::{os, until};
 
 const BUCKET: &str = "corelog";
 const KEY_ID: &str = "test-key-id";
