@@ -1,21 +1,14 @@
-//! The baseline, which is measured just before a run. It consists of the best performance of each machine component,
-//! and the bare loop's performance under the same load. Reports compare the results with the latter.
-
-use std::hint::black_box;
-use std::io::{Read, Write};
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::sync::{Condvar, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+//! The baseline, which is measured just before a run: the bare loop's performance under the same load, which reports and
+//! the gate compare the run with, and the speed of the disk and of loopback for reference.
 
 use anyhow::{Result, ensure};
 use corelog_broker::IoBackend;
-use corelog_protocol::checksum::crc32c;
+use corelog_rig::baseline;
 use corelog_rig::baseline::{Mode, Options};
 use corelog_rig::latency::{Latencies, Quantiles};
 use corelog_rig::load::{Pace, Shape};
 use corelog_rig::scenario::Scenario;
 use corelog_rig::schedule::Plan;
-use corelog_rig::{baseline, os};
 use serde::{Deserialize, Serialize};
 
 use super::target::Session;
@@ -35,16 +28,8 @@ pub struct Baseline {
     pub sequential_write: f64,
     /// Round trip of 100 B over loopback.
     pub round_trip: Quantiles,
-    /// Streaming bandwidth over loopback.
-    pub stream: f64,
-    /// Time until a sleeping thread on another core runs.
-    pub wake_up: Quantiles,
-    pub checksum: f64,
-    pub copy: f64,
     /// The bare loop under the scenario's load.
     pub same_load: BareLoop,
-    /// How many records of this size the bare loop can handle per second, with one record per batch.
-    pub capacity: f64,
     /// A second measurement of [`Self::same_load`], which is taken only if the run would otherwise fail an objective.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub after_run: Option<BareLoop>,
@@ -108,25 +93,12 @@ pub fn measure(scenario: &Scenario, session: &Session, seconds: f64) -> Result<B
     let same_load = bare_loop(scenario, session, seconds)?;
     session.check_interrupt()?;
 
-    let full = Shape { connections: 4, pace: Pace::InFlight(64), name: "full", ..shape(scenario) };
-    let full = baseline::run_loop(folder, mode(scenario), &full, &options)?;
-    session.check_interrupt()?;
-
     let best = device.bandwidth.iter().map(|(_, rate)| *rate).fold(0.0, f64::max);
-    let window = Duration::from_secs_f64(seconds / 4.0);
     Ok(Baseline {
         commit: device.commit.summary(),
         sequential_write: best,
         round_trip: baseline::echo::run(&options)?.summary(),
-        stream: stream(window)?,
-        wake_up: wake_up(window, &options)?.summary(),
-        checksum: rate_of(window, |bytes, _| u64::from(crc32c(bytes))),
-        copy: rate_of(window, |bytes, target| {
-            target.copy_from_slice(bytes);
-            u64::from(target[0])
-        }),
         same_load,
-        capacity: full.records_per_second(),
         after_run: None,
         is_remote: !session.is_local(),
     })
@@ -217,81 +189,6 @@ pub fn curve(latencies: &Latencies) -> Vec<(f64, u64)> {
         points.push((1.0, latencies.summary().max));
     }
     points
-}
-
-fn stream(window: Duration) -> Result<f64> {
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let mut socket = TcpStream::connect(listener.local_addr()?)?;
-    let (mut other, _) = listener.accept()?;
-    let begin = Instant::now();
-    std::thread::scope(|scope| {
-        let reading = scope.spawn(move || -> Result<u64> {
-            let (mut bytes, mut sum) = (vec![0; 256 << 10], 0);
-            loop {
-                match other.read(&mut bytes)? {
-                    0 => return Ok(sum),
-                    count => sum += count as u64,
-                }
-            }
-        });
-        let bytes = vec![7; 256 << 10];
-        while begin.elapsed() < window {
-            socket.write_all(&bytes)?;
-        }
-        drop(socket);
-        Ok(os::join(reading)? as f64 / begin.elapsed().as_secs_f64())
-    })
-}
-
-fn wake_up(window: Duration, options: &Options) -> Result<Latencies> {
-    let slot: Mutex<Option<Option<Instant>>> = Mutex::new(None);
-    let told = Condvar::new();
-    let (sleeper, waker) = (options.cores.broker, options.cores.load);
-    std::thread::scope(|scope| {
-        let sleeping = scope.spawn(|| -> Result<Latencies> {
-            os::pin_to(sleeper)?;
-            let mut latencies = Latencies::default();
-            loop {
-                let word = slot.lock().unwrap_or_else(PoisonError::into_inner);
-                let word = told.wait_while(word, |word| word.is_none());
-                match word.unwrap_or_else(PoisonError::into_inner).take().flatten() {
-                    Some(at) => latencies.record(at.elapsed()),
-                    None => return Ok(latencies),
-                }
-            }
-        });
-        let waking = scope.spawn(|| -> Result<()> {
-            os::pin_to(waker)?;
-            os::precise_timers();
-            let begin = Instant::now();
-            let mut is_over = false;
-            while !is_over {
-                std::thread::sleep(Duration::from_micros(500));
-                is_over = begin.elapsed() >= window;
-                let word = (!is_over).then(Instant::now);
-                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(word);
-                told.notify_one();
-            }
-            Ok(())
-        });
-        os::join(waking)?;
-        os::join(sleeping)
-    })
-}
-
-/// Measures the throughput of `work`, in bytes per second. The input is 64 KiB that is already in the CPU cache, like a
-/// batch that was just received.
-fn rate_of(window: Duration, work: impl Fn(&[u8], &mut [u8]) -> u64) -> f64 {
-    let bytes: Vec<u8> = (0..64 << 10).map(|index| (index * 31) as u8).collect();
-    let mut target = vec![0; bytes.len()];
-    let (begin, mut sum) = (Instant::now(), 0_u64);
-    while begin.elapsed() < window {
-        for _ in 0..16 {
-            black_box(work(black_box(&bytes), black_box(&mut target)));
-            sum += bytes.len() as u64;
-        }
-    }
-    sum as f64 / begin.elapsed().as_secs_f64()
 }
 
 #[cfg(test)]

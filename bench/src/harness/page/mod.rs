@@ -355,20 +355,15 @@ fn baseline(outcome: &Outcome) -> String {
     let mut html = String::from("<h2>Compared with the baseline</h2>");
     html += &table(&text::ratios(outcome));
     let purpose = "Ratios can be compared between machines, but absolute figures cannot. \
-        The components of this machine measured as follows.";
+        On their own, the disk and the network of this machine were this fast:";
     html = paragraphs(html, &[format!("{} {purpose}", text::baseline(outcome))]);
     html += "<dl>";
     let gigabytes = |rate: f64| format!("{:.2} GB/s", rate / 1e9);
     let pair = |times: Quantiles| format!("{} p50, {} p99", show(times.p50), show(times.p99));
     for (name, value) in [
-        ("bare server at full speed", format!("{} records/s", thousands(baseline.capacity))),
         ("4 KiB written and fsynced", pair(baseline.commit)),
         ("sequential writes", gigabytes(baseline.sequential_write)),
         ("100 B over the loopback and back", pair(baseline.round_trip)),
-        ("loopback stream", gigabytes(baseline.stream)),
-        ("wake-up of a thread on another core", pair(baseline.wake_up)),
-        ("CRC32C", gigabytes(baseline.checksum)),
-        ("copy in cache", gigabytes(baseline.copy)),
     ] {
         let _ = write!(html, "<dt>{name}</dt><dd>{value}</dd>");
     }
