@@ -1,5 +1,7 @@
 //! Every limit of the broker, with its reason. The relations between limits are checked by the compiler.
 
+use crate::io::time::Nanos;
+
 /// The alignment of write groups and slots. It is also the largest unit that a device is assumed to write atomically if
 /// power is lost.
 pub const BLOCK_BYTES: usize = 4096;
@@ -51,6 +53,9 @@ pub const SCRUB_INTERVAL_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
 
 /// Interval at which retention, compaction and the cleaner check for work. Only tests change it.
 pub const RETENTION_EVERY_MS: u64 = 1_000;
+
+/// How long health reports that records or deleted topics were freed early, for lack of disk space.
+pub const FREED_EARLY_REPORT_TIME: Nanos = Nanos::from_secs(15 * 60);
 
 /// Size of a lane's first segment. Each later segment is twice as large, up to the configured size.
 pub const SEGMENT_BYTES_FIRST: usize = 4 << 20;

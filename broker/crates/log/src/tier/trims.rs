@@ -9,7 +9,8 @@
 
 use std::ops::Range;
 
-use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::FREED_EARLY_REPORT_TIME;
 use corelog_protocol::ids::{Offset, PartitionId};
 
 use super::uploader::Uploader;
@@ -19,9 +20,6 @@ use crate::step::Common;
 
 /// With a working bucket, uploads and eviction get this many ticks to relieve a full disk.
 const FULL_TICKS_MAX: u64 = 30;
-/// How long the health checks report records that were freed early.
-const REPORT_TIME: Nanos = Nanos::from_secs(15 * 60);
-
 /// What a leader remembers about the disk space that trimmed records take.
 #[derive(Debug, Default)]
 pub struct Trims {
@@ -54,7 +52,7 @@ impl Trims {
     pub fn on_freed_early(&mut self, freed: FreedEarly, now: Monotonic) {
         // Ordinary retention keeps freeing a few records, which must not push a mistaken trim out of the report.
         if self.freed_early(now).is_none_or(|earlier| earlier.count() <= freed.count()) {
-            self.freed_early = Some((freed, now + REPORT_TIME));
+            self.freed_early = Some((freed, now + FREED_EARLY_REPORT_TIME));
         }
     }
 

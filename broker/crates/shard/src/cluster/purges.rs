@@ -3,7 +3,8 @@
 
 use corelog_api::ChangeDescription;
 use corelog_api::audit::AuditEvent;
-use corelog_base::io::time::{Monotonic, Nanos};
+use corelog_base::io::time::Monotonic;
+use corelog_base::limits::FREED_EARLY_REPORT_TIME;
 use corelog_controller::deleted::Purge;
 use corelog_controller::purging::Purger;
 use corelog_controller::usage::Usage;
@@ -15,9 +16,6 @@ use corelog_replica::DeletedUsage;
 
 use crate::Cx;
 
-/// How long the health check reports an early purge.
-const REPORT_TIME: Nanos = Nanos::from_secs(15 * 60);
-
 #[derive(Debug, Default)]
 pub(super) struct Purges {
     purger: Purger,
@@ -25,7 +23,7 @@ pub(super) struct Purges {
     recent: Option<EarlyPurges>,
 }
 
-/// A series of early purges, with at most `REPORT_TIME` between two of them.
+/// A series of early purges, with at most `FREED_EARLY_REPORT_TIME` between two of them.
 #[derive(Debug)]
 struct EarlyPurges {
     count: u64,
@@ -80,7 +78,7 @@ impl Purges {
                 count: earlier.map_or(0, |earlier| earlier.count) + 1,
                 last_topic: topic.into(),
                 last_cause: cause,
-                reported_until: now + REPORT_TIME,
+                reported_until: now + FREED_EARLY_REPORT_TIME,
             });
         }
     }
