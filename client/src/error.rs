@@ -89,7 +89,9 @@ pub enum Error {
     QueueSettingsDiffer(Box<str>),
     /// The topic was deleted and recreated while it was read, so the position belongs to the old topic. Seek to
     /// continue. A [conditional record](crate::Record::expect_offset) gets this error too, for its expected offset.
-    #[error("topic {0:?} was deleted and recreated: its old offsets are invalid, seek to continue")]
+    #[error(
+        "topic {0:?} was deleted and recreated: its old offsets are invalid, so seek, or expect an offset of the new topic"
+    )]
     TopicRecreated(Arc<str>),
     /// The deadline passed. If `sent` is true, the request had been sent, so it may still be executed.
     #[error("the deadline passed {}", match sent {

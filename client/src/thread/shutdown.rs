@@ -163,3 +163,31 @@ impl Drop for Closing {
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(6);
+
+    /// Ends a close that has waited for this long, and returns the time that the next close gets.
+    fn time_left_after_a_close_of(waited: Duration) -> Duration {
+        let shutdown = Shutdown::new(TIMEOUT);
+        let mut first = shutdown.begin_close();
+        first.start -= waited;
+        first.series_start = first.start;
+        drop(first);
+
+        // However slowly this test runs, the next close counts as a direct successor.
+        if let Some(slow) = lock(&shutdown.last_slow_close).as_mut() {
+            slow.end += TIMEOUT;
+        }
+        shutdown.begin_close().time_left()
+    }
+
+    #[test]
+    fn close_after_a_slow_close_gets_only_the_rest_of_the_timeout_but_some_time() {
+        assert!(time_left_after_a_close_of(TIMEOUT / 3) <= TIMEOUT * 2 / 3);
+        assert_eq!(time_left_after_a_close_of(TIMEOUT), CLOSE_TIME_MIN);
+    }
+}

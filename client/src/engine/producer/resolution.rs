@@ -5,7 +5,8 @@
 //! stored. Because the batch also keeps its place in the window of five, later batches cannot make the leader forget it.
 //!
 //! A fence ends the producer epoch, which settles all later batches too. Records whose deadline has not passed yet are
-//! then sent again in the next epoch, in their original order.
+//! then sent again in the next epoch, in their original order. If the leader refuses the fence, a record whose outcome stays
+//! indeterminate can be sent again as part of a batch with such records.
 
 use std::sync::Arc;
 
