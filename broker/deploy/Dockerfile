@@ -1,4 +1,4 @@
-# From the root of the repository: docker build --file broker/deploy/Dockerfile --tag corelog:0.5.0 .
+# From the root of the repository: docker build --file broker/deploy/Dockerfile --tag corelog:0.6.0 .
 FROM rust:1.95-bookworm AS build
 WORKDIR /source
 COPY . .

@@ -8,7 +8,7 @@
 name: corelog
 
 x-broker: &broker
-  image: corelog:0.5.0
+  image: corelog:0.6.0
   command: [--insecure]
   restart: unless-stopped
   stop_grace_period: 1m
