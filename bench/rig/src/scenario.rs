@@ -239,7 +239,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// Whether this fault needs only the broker's process id, so that it works on any broker on this machine.
-    pub fn is_of_disk(self) -> bool {
+    pub fn is_disk_fault(self) -> bool {
         matches!(self, Self::SlowDisk | Self::StallDisk)
     }
 
@@ -369,7 +369,8 @@ impl Scenario {
 
     /// Whether the run limits any broker's disk, which needs root.
     pub fn limits_disks(&self) -> bool {
-        self.broker.write_iops.is_some() || self.faults.iter().any(|fault| fault.what.is_of_disk())
+        self.broker.write_iops.is_some()
+            || self.faults.iter().any(|fault| fault.what.is_disk_fault())
     }
 
     /// The same scenario, `scale` times as long. Faults last as long as before, except for a slow disk, which is a
@@ -390,8 +391,14 @@ impl Scenario {
     }
 
     /// The same load, adapted for use as one of many short measurements. It has no faults, catch-up readers or backlog.
-    #[must_use]
-    pub fn as_trial(&self, seconds: f64) -> Self {
+    ///
+    /// # Errors
+    /// If the scenario has disk faults, which are the whole point of such a scenario.
+    pub fn as_trial(&self, seconds: f64) -> Result<Self> {
+        ensure!(
+            !self.faults.iter().any(|fault| fault.what.is_disk_fault()),
+            "this command cannot inject the scenario's disk faults: use `run`, and `compare` its results"
+        );
         let faults = Vec::new();
         let readers = Readers {
             catch_up: 0,
@@ -399,7 +406,7 @@ impl Scenario {
             backlog: false,
             ..self.readers.clone()
         };
-        Self { seconds, warm_up_seconds: seconds * 0.2, faults, readers, ..self.clone() }
+        Ok(Self { seconds, warm_up_seconds: seconds * 0.2, faults, readers, ..self.clone() })
     }
 
     /// Length of one interval in the time series.

@@ -17,8 +17,10 @@ use super::target::Session;
 /// responses filled the socket buffers, both ends would deadlock.
 const IN_FLIGHT_MAX: usize = 16_384;
 
-/// A bare loop that acknowledges less than this share of the offered rate is overloaded.
-const SUSTAINED_SHARE_MIN: f64 = 0.8;
+/// A bare loop is overloaded if it ends further behind its schedule than both of these. A stall of the host that
+/// happens to come at the end is usually shorter.
+const LAG_SECONDS_MAX: f64 = 0.1;
+const LAG_SHARE_MAX: f64 = 0.02;
 
 /// The baseline measurements. Times are in nanoseconds, and rates in bytes per second.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -112,7 +114,11 @@ pub fn bare_loop(scenario: &Scenario, session: &Session, seconds: f64) -> Result
 
     let per_second = loaded.records_per_second();
     let is_overloaded = match shape.pace {
-        Pace::PerSecond(offered) => per_second < SUSTAINED_SHARE_MIN * offered,
+        Pace::PerSecond(offered) => {
+            // At a low rate, a single missing record must not count as a lag.
+            let lag_seconds = seconds - (loaded.records + 1) as f64 / offered;
+            lag_seconds > LAG_SECONDS_MAX.max(LAG_SHARE_MAX * seconds)
+        }
         Pace::InFlight(_) => false,
     };
     Ok(BareLoop {

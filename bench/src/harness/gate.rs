@@ -163,7 +163,7 @@ fn judge_latency(bound: LatencyBound, outcome: &Outcome, totals: &Totals) -> Che
     let baseline = bare
         .filter(|bare| *bare >= bound.nanos)
         .map(|bare| BaselineMiss { value: show(bare), slowdown: reached as f64 / bare as f64 });
-    let is_within_noise = bound.is_within_disturbance(reached, &outcome.conditions);
+    let is_within_noise = bound.is_within_noise(reached, &outcome.conditions);
     let finding = format!("{bound} is missed with {measured}");
     Miss { finding, baseline, is_within_noise }.judge(outcome)
 }

@@ -223,15 +223,21 @@ fn run_once(
 
     let mut outcome = Outcome::new(&session, &scenario, &measured, baseline)?;
 
-    // The first baseline is short, and a shared host may have become busy only after it. Before blaming the broker,
-    // give the baseline a similar chance to meet the noise.
+    // The first baseline is short, and a shared host may have become busy only after it. So measure it again, for
+    // longer, before blaming the broker.
     if !outcome.is_interrupted
         && gate.fails_an_objective(&outcome, &measured.samples.totals)
         && let Some(baseline) = outcome.baseline.as_mut().filter(|baseline| !baseline.is_remote)
     {
         let seconds = (scenario.seconds - scenario.warm_up_seconds).min(RECHECK_SECONDS_MAX);
         eprintln!("An objective was missed. Measuring the baseline again, for {seconds:.1} s.");
-        baseline.after_run = Some(baselines::bare_loop(&scenario, &session, seconds)?);
+
+        // A broker that is still busy would slow down the baseline that is to excuse it.
+        session.stop_brokers();
+        match baselines::bare_loop(&scenario, &session, seconds) {
+            Ok(again) => baseline.after_run = Some(again),
+            Err(error) => eprintln!("corelog-bench: the second baseline has failed: {error:#}"),
+        }
     }
 
     let checks = gate.judge(&outcome, &measured.samples.totals);

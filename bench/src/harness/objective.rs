@@ -125,7 +125,7 @@ impl LatencyBound {
     /// Whether machine noise can explain the measured latency. A noisy machine may double a response time, so up to
     /// twice the objective is allowed. For a tail quantile, the machine's longest stall is allowed on top of that.
     /// Lower quantiles get no such allowance, because a stall delays only a few records.
-    pub fn is_within_disturbance(self, reached_ns: u64, machine: &Machine) -> bool {
+    pub fn is_within_noise(self, reached_ns: u64, machine: &Machine) -> bool {
         let stall_ns = if self.quantile >= 0.9 { machine.jitter_max_ns } else { 0 };
         reached_ns < self.nanos.saturating_mul(2).saturating_add(stall_ns)
     }
@@ -235,7 +235,7 @@ mod tests {
     fn stall_of_the_machine_excuses_a_tail_but_no_median() {
         let machine = Machine { jitter_max_ns: 1_000, ..Machine::default() };
         let at = |quantile| LatencyBound { kind: LatencyKind::Response, quantile, nanos: 10 };
-        assert!(at(0.99).is_within_disturbance(500, &machine));
-        assert!(!at(0.5).is_within_disturbance(500, &machine));
+        assert!(at(0.99).is_within_noise(500, &machine));
+        assert!(!at(0.5).is_within_noise(500, &machine));
     }
 }

@@ -25,12 +25,15 @@ use super::target::{Origin, Session};
 /// Version of the file format. Other versions are rejected.
 const FORMAT: u32 = 1;
 
+/// The start of every [`Ratio::of`].
+const BARE_LOOP: &str = "the bare loop, ";
+
 /// The result of a run. This struct has more than fifteen fields because they are the keys of `result.json`. Programs
 /// and stored results rely on those keys.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
     pub format: u32,
-    /// First line of every report: whether the machine was noisy, and in what way.
+    /// First line of the terminal report: whether the machine was noisy, and in what way.
     pub first_line: String,
     #[serde(rename = "is_disturbed")]
     pub is_noisy: bool,
@@ -333,8 +336,11 @@ impl Outcome {
         let path = folder.join("result.json");
         let name = || path.display().to_string();
         let text = fs::read_to_string(&path).with_context(name)?;
-        let outcome @ Self { format, .. } = serde_json::from_str(&text).with_context(name)?;
+        let mut outcome @ Self { format, .. } = serde_json::from_str(&text).with_context(name)?;
         ensure!(format == FORMAT, "{} has format {format}, and this bench reads {FORMAT}", name());
+
+        // Release 0.5.0 also stored ratios to other baselines, which reports no longer explain.
+        outcome.ratios.retain(|row| row.of.starts_with(BARE_LOOP));
         Ok(outcome)
     }
 }
@@ -344,7 +350,7 @@ pub fn is_noisy(scenario: &Scenario, machine: &Machine) -> bool {
     machine.disturbance(&scenario.bounds).is_some()
 }
 
-/// The first line of a report, which says whether the run was noisy.
+/// The first line of the terminal report, which says whether the run was noisy.
 fn first_line(scenario: &Scenario, machine: &Machine) -> String {
     let &Machine { steal_percent: steal, others_percent: others, jitter_p99_ns: jitter, .. } =
         machine;
@@ -506,7 +512,7 @@ fn ratios(scenario: &Scenario, figures: &Figures, baseline: &Baseline) -> Vec<Ra
         what,
         value: show(value),
         baseline: show(of_baseline),
-        of: format!("the bare loop, {}", bare.load),
+        of: format!("{BARE_LOOP}{}", bare.load),
         ratio: value / of_baseline.max(1e-9),
     };
 

@@ -232,7 +232,7 @@ fn judge(scenario: &Scenario, measured: &Measured, offered: f64, objective: Late
     let has_anomalies = !measured.is_clean();
     let machine = &measured.conditions;
     let disturbance = machine.disturbance(&scenario.bounds);
-    let is_near = !has_refused && objective.is_within_disturbance(reached, machine);
+    let is_near = !has_refused && objective.is_within_noise(reached, machine);
     Trial {
         offered,
         acknowledged: measured.per_second(scenario),

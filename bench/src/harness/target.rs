@@ -18,7 +18,7 @@ use corelog_rig::drivers::corelog::Corelog;
 use corelog_rig::interrupt::{Interrupt, Interrupted};
 use corelog_rig::load::neighbour::{self, Site};
 use corelog_rig::report::thousands;
-use corelog_rig::run::{Attempt, Measured, Processes, Progress};
+use corelog_rig::run::{Attempt, Disks, Measured, Processes, Progress};
 use corelog_rig::scenario::{FaultKind, Scenario};
 use corelog_rig::{os, run};
 use serde::{Deserialize, Serialize};
@@ -72,7 +72,7 @@ impl Target {
             ensure!(exists, "this machine has no process {pid}");
         }
         ensure!(
-            !self.is_running() || scenario.faults.iter().all(|fault| fault.what.is_of_disk()),
+            !self.is_running() || scenario.faults.iter().all(|fault| fault.what.is_disk_fault()),
             "these `faults` need brokers that this command starts: those of --broker or --profile cannot be stopped"
         );
         if !scenario.limits_disks() {
@@ -83,8 +83,18 @@ impl Target {
             !self.is_running() || !self.pid.is_empty(),
             "to limit the disks of running brokers, run the bench on their machine, and give it their process ids"
         );
+        ensure!(
+            !self.is_running()
+                || scenario.broker.write_iops.is_none()
+                || self.pid.len() >= scenario.broker.count,
+            "`write_iops` limits all {} brokers, so give the process id of each",
+            scenario.broker.count
+        );
         // Try it now, before any time is spent on brokers and baselines.
-        Throttle::check().context("run the bench with sudo, or in a privileged container")
+        Throttle::check().context(
+            "cannot limit the disks. Run the bench with sudo, and a container with \
+             `--privileged --cgroupns=host`",
+        )
     }
 
     /// Addresses of the running brokers, as `host:port`.
@@ -222,6 +232,8 @@ impl Cores {
 /// Running brokers that serve a series of measurements. Each measurement has its own topics.
 pub struct Session {
     kind: Kind,
+    /// Declared before the brokers, because a broker cannot exit while its disk is stalled.
+    disks: Disks,
     /// `None` if the brokers were already running.
     brokers: Option<Brokers>,
     /// Process ids of brokers that were already running, if known.
@@ -316,8 +328,13 @@ impl Session {
         // topics from other runs.
         let seed = corelog_rig::unix_nanos() & 0xffff_ffff_ffff;
         let load_cores = corelog_tuning::allowed_cores();
+
+        // Our own brokers keep their limit between measurements, because Corelog takes a second to notice a change.
+        let mut disks = Disks::new(scenario);
+        disks.reset(&brokers.as_ref().map(Brokers::processes).unwrap_or_default())?;
         Ok(Self {
             kind: target.driver,
+            disks,
             brokers,
             given_pids: target.pid.clone(),
             addresses,
@@ -392,13 +409,27 @@ impl Session {
             None => Processes::Given(&self.given_pids),
         };
         let attempt = Attempt { seed: self.seed, progress, interrupt: &self.interrupt, start };
-        let measure = move || run::measure(scenario, driver, processes, attempt);
+        let measure = || {
+            // Given brokers are limited only during the measurement, because another session may use them next.
+            let mut of_given_brokers = Disks::new(scenario);
+            let disks = match processes {
+                Processes::Started(_) => &mut self.disks,
+                Processes::Given(_) => &mut of_given_brokers,
+            };
+            run::measure(scenario, driver, processes, disks, attempt)
+        };
         let Some(load) = scenario.neighbour else { return measure() };
 
         let address = *resolve(&self.addresses)?.first().context("the broker has no address")?;
         let topic = format!("{}-neighbour", run::topic_prefix(self.seed));
         let site = Site { address, topic: &topic, cores: &self.neighbour_cores };
         neighbour::during(load, &site, measure)
+    }
+
+    /// Kills the brokers that the bench has started. Only the baseline can be measured afterwards.
+    pub fn stop_brokers(&mut self) {
+        _ = self.disks.reset(&[]);
+        self.brokers = None;
     }
 
     /// Whether the brokers run on this machine.

@@ -24,7 +24,7 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let mut scenarios = Vec::new();
     for name in &arguments.scenarios {
-        let scenario = scenario::read(name)?.as_trial(arguments.seconds);
+        let scenario = scenario::read(name)?.as_trial(arguments.seconds)?;
         scenario.check().context(name.clone())?;
         scenarios.push(scenario);
     }

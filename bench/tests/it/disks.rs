@@ -132,7 +132,7 @@ fn ordinary_user_is_told_that_disk_limits_need_root() {
         }
         command.uid(NOBODY);
     }
-    fails(command, "run the bench with sudo");
+    fails(command, "Run the bench with sudo");
 }
 
 #[test]
@@ -140,7 +140,8 @@ fn limit_that_could_have_no_effect_is_refused() {
     let folder = tempfile::tempdir().unwrap();
     fails(bench(&words("run --write-iops 100 --broker 127.0.0.1:1")), "their process ids");
     fails(bench(&words("run --write-iops 0")), "`broker.write_iops` is 0");
-    fails(bench(&words("compare own own --scenario slow-disk")), "leave out its disk faults");
+    fails(bench(&words("compare own own --scenario slow-disk")), "cannot inject");
+    fails(bench(&words("sweep slow-disk --objective p99<1s")), "cannot inject");
 
     for (fault, reason) in [
         ("what = 'slow_disk'", "needs `write_iops`"),

@@ -19,7 +19,7 @@ use std::path::Path;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, anyhow, bail};
 use corelog_protocol::ids::{PartitionId, ShardId};
 use corelog_tuning::IoBackend;
 pub use write_groups::Mode;
@@ -91,18 +91,17 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
     });
 
     let outcome = load::run_beside(shape, &target, options.span, options.cores.load);
-    let join = || [leader].into_iter().chain(followers).try_for_each(Pinned::join);
-    if let Err(error) = &outcome {
+    if outcome.is_err() {
         // The leader may still be waiting for the load to connect. To stop it, open a connection and send no hello.
-        // The failure may have started in the load or in a server, so report both errors.
         _ = TcpStream::connect(target.address);
-        join().with_context(|| {
-            format!("the baseline's load failed ({error:#}), and its server too")
-        })?;
-    } else {
-        join()?;
     }
-    outcome
+
+    // A failure of the load or of any server makes the others fail too, so report all errors.
+    let server_errors = [leader].into_iter().chain(followers).filter_map(|it| it.join().err());
+    server_errors.fold(outcome, |result, error| match result {
+        Ok(_) => Err(error.context("a server of the baseline")),
+        Err(earlier) => Err(anyhow!("{earlier:#}; a server of the baseline: {error:#}")),
+    })
 }
 
 /// Starts a follower on the core that the broker with this index would get. Returns the leader's connection to it.

@@ -3,6 +3,8 @@
 //! A leader forwards the bytes of each request to its followers before it writes them itself, and acknowledges a request
 //! once any majority of the replicas has it. A follower is the same server, whose only client is the leader. It replies
 //! with the number of requests that it has stored so far, as a little-endian `u64`.
+//!
+//! The leader has no send buffers of its own, so a follower that falls a whole socket buffer behind holds it up.
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -11,26 +11,31 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use corelog_tuning::Cgroup;
+use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
 use super::NeedsRoot;
 use crate::os;
 
-/// Lifts the limits of the cgroup `$1`, moves its processes back to `$2`, and removes it. The limits must go first,
+/// Lifts the limits of the cgroup `$1`, moves its processes back to `$2` (or to the root, if systemd has removed `$2`
+/// for being empty), and removes it. The limits must go first,
 /// because a process cannot even exit while its writes are held back. It tries for ten seconds, because the kernel
 /// refuses to remove the cgroup while a killed process is still exiting.
 const CLEANUP: &str = r#"
 trap '' HUP INT TERM
 read -r _
-cd "$1" || exit
+cd "$1" || exit 0
 lift() { for disk in $(cut -d ' ' -f 1 "$1"); do echo "$disk $2" >"$1"; done; }
 lift io.max 'wbps=max wiops=max'
 lift blkio.throttle.write_bps_device 0
 lift blkio.throttle.write_iops_device 0
 for _ in $(seq 100); do
-    for process in $(cat cgroup.procs); do echo "$process" >"$2/cgroup.procs"; done
+    for process in $(cat cgroup.procs); do
+        echo "$process" >"$2/cgroup.procs" || echo "$process" >../cgroup.procs
+    done
     rmdir "$1" && exit
     sleep 0.1
 done
+exit 1
 "#;
 
 /// The lowest bandwidth that cgroup v2 accepts. At this rate, a single block takes over half an hour.
@@ -67,14 +72,15 @@ impl Throttle {
     /// # Errors
     /// [`NeedsRoot`], if the cgroup cannot be created.
     pub fn attach(process: u32) -> Result<Self> {
-        Self::create(process).context(NeedsRoot(
-            "disk limits use the cgroup controller `io` (`blkio` in cgroup v1), so they",
-        ))
+        Self::create(process).context(NeedsRoot("disk limits"))
     }
 
     fn create(process: u32) -> Result<Self> {
         let folders = Cgroup::io_folders(process);
-        let (origin, root) = folders.first().zip(folders.last()).context("it is not mounted")?;
+        let (origin, root) = folders
+            .first()
+            .zip(folders.last())
+            .context("no cgroup controller for I/O is mounted")?;
         let cgroup = root.join(format!("corelog-bench-{}-{process}", std::process::id()));
 
         // In version 2, a cgroup has only the controllers that its parent enables.
@@ -94,8 +100,25 @@ impl Throttle {
 
         let name = || throttle.cgroup.display().to_string();
         fs::create_dir(&throttle.cgroup).with_context(name)?;
+
+        // Before Linux 6.2, entering a cgroup with the cpuset controller resets the affinity of every thread.
+        let affinities = affinities(process);
         fs::write(throttle.cgroup.join("cgroup.procs"), process.to_string()).with_context(name)?;
+        for (thread, cores) in affinities {
+            // The thread may have exited.
+            _ = sched_setaffinity(Some(thread), &cores);
+        }
         Ok(throttle)
+    }
+
+    /// Whether the process has submitted any disk write since it was attached. If not, no limit has had any effect.
+    pub fn has_seen_writes(&self) -> bool {
+        let (file, label) = match self.is_version_2 {
+            true => ("io.stat", "wios="),
+            false => ("blkio.throttle.io_serviced", "Write "),
+        };
+        let counts = fs::read_to_string(self.cgroup.join(file)).unwrap_or_default();
+        counts.split(label).skip(1).any(|count| !count.starts_with('0'))
     }
 
     /// Sets the limit for every disk of the machine. That saves finding the disks behind the process's data, which may
@@ -137,8 +160,20 @@ impl Throttle {
 impl Drop for Throttle {
     fn drop(&mut self) {
         // `wait` closes the script's standard input, which starts the cleanup.
-        _ = self.cleanup.wait();
+        if !self.cleanup.wait().is_ok_and(|status| status.success()) {
+            anstream::eprintln!("warning: cannot remove the cgroup {}", self.cgroup.display());
+        }
     }
+}
+
+/// The threads of a process, each with the cores that it may use.
+fn affinities(process: u32) -> Vec<(Pid, CpuSet)> {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    let with_cores = |entry: fs::DirEntry| {
+        let thread = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?)?;
+        Some((thread, sched_getaffinity(Some(thread)).ok()?))
+    };
+    threads.filter_map(with_cores).collect()
 }
 
 /// `major:minor` of each disk that has a medium.

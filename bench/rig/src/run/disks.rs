@@ -24,12 +24,17 @@ impl Disks {
     /// Gives each of these processes the usual limit. Call it at the start and after each fault, because a broker that
     /// has restarted or joined is a new process.
     pub fn reset(&mut self, processes: &[u32]) -> Result<()> {
-        if self.usual == WriteLimit::None {
-            self.throttles.clear();
-            return Ok(());
+        let limited = if self.usual == WriteLimit::None { &[] } else { processes };
+        let ended = self.throttles.extract_if(.., |process, _| !limited.contains(process));
+        for (process, throttle) in ended {
+            if !throttle.has_seen_writes() {
+                anstream::eprintln!(
+                    "warning: the disk limit had no effect on process {process}, which wrote to no disk. \
+                     It may not fsync, or it may not be the broker."
+                );
+            }
         }
-        self.throttles.retain(|process, _| processes.contains(process));
-        processes.iter().try_for_each(|process| self.limit(*process, self.usual))
+        limited.iter().try_for_each(|process| self.limit(*process, self.usual))
     }
 
     /// Limits one process until the next [`Self::reset`].
@@ -39,5 +44,11 @@ impl Disks {
         throttle.set(limit).with_context(|| format!("the disk limit of process {process}"))?;
         self.throttles.insert(process, throttle);
         Ok(())
+    }
+}
+
+impl Drop for Disks {
+    fn drop(&mut self) {
+        _ = self.reset(&[]);
     }
 }

@@ -24,7 +24,7 @@ pub fn inflict(
 ) -> Result<Vec<Resources>> {
     let mut meter = ResourceMeter::default();
     let mut injector = Injector::new(run.content.seed);
-    let mut sick_broker = None;
+    let mut degraded_broker = None;
     for fault in &run.scenario.faults {
         let has_begun = match processes.started() {
             Some(brokers) => meter.watch_until(run, brokers, fault.at_seconds),
@@ -37,12 +37,12 @@ pub fn inflict(
         match (fault.what, processes.started()) {
             (FaultKind::SlowDisk | FaultKind::StallDisk, brokers) => {
                 // The bench does not know which given process is which broker, so it takes the first one.
-                let at = match (sick_broker, brokers) {
+                let at = match (degraded_broker, brokers) {
                     (Some(at), _) => at,
                     (None, Some(brokers)) => leader(driver, brokers)?,
                     (None, None) => 0,
                 };
-                sick_broker = Some(at);
+                degraded_broker = Some(at);
                 let process = processes.ids().and_then(|ids| ids.get(at).copied());
                 let limit = fault.write_iops.map_or(WriteLimit::Stalled, WriteLimit::Iops);
                 disks.limit(process.context("the broker's process id is unknown")?, limit)?;

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, anyhow, ensure};
+pub use disks::Disks;
 pub use machine::Machine;
 pub use processes::Processes;
 use progress::Meter;
@@ -416,8 +417,10 @@ pub fn measure(
     scenario: &Scenario,
     driver: &dyn Driver,
     mut processes: Processes<'_>,
+    disks: &mut Disks,
     Attempt { seed, progress, interrupt, start }: Attempt<'_>,
 ) -> Result<Measured> {
+    disks.reset(&processes.ids().unwrap_or_default())?;
     let history = History::new(seed, &scenario.streams())
         .with_payload(Arc::clone(&scenario.payload))
         .streaming();
@@ -426,10 +429,6 @@ pub fn measure(
     prepared.run.interrupt = interrupt.clone();
     let clock = prepared.run.clock;
     let began = crate::unix_seconds() + clock.until(0).as_secs();
-
-    // The limits begin only now, so that they do not slow down the creation of the topics.
-    let mut disks = disks::Disks::new(scenario);
-    disks.reset(&processes.ids().unwrap_or_default())?;
 
     let mut work = work::WorkMeter::new(driver.shards()?);
     let cpu_before = processes.cpu_seconds();
@@ -456,13 +455,12 @@ pub fn measure(
                     }
                     Ok((machine, interrupt.is_raised().then(|| run.now() as f64 / 1e9)))
                 });
-                let resources = faults::inflict(run, driver, &mut processes, &mut disks, &mut work);
+                let resources = faults::inflict(run, driver, &mut processes, disks, &mut work);
                 let resources = resources.inspect_err(|_| run.advance(Phase::Over))?;
                 let (machine, interrupted_at) = join(watching)?;
                 Ok((resources, machine, interrupted_at))
             })
         })?;
-    drop(disks);
 
     // If the consumer never worked, the setup is wrong. If the consumer failed later, that failure is part of the
     // result.

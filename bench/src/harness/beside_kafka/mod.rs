@@ -190,8 +190,8 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
         .check()
         .with_context(|| format!("{} with --scale {}", arguments.scenario, arguments.scale))?;
     ensure!(
-        scenario.faults.iter().all(|fault| fault.what.is_of_disk()),
-        "only disk `faults` can strike all sides alike: use `run`, which with `--driver kafka` measures Corelog's Kafka port"
+        scenario.faults.iter().all(|fault| fault.what.is_disk_fault()),
+        "`beside-kafka` supports only disk faults: use `run`, which with `--driver kafka` measures Corelog's Kafka port"
     );
     let began_unix_seconds = unix_seconds();
     let mut sides = start_sides(arguments, &scenario)?;

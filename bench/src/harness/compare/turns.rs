@@ -153,12 +153,7 @@ impl Side {
         }
 
         let file = if is_scenario { given } else { &arguments.scenario };
-        let whole = scenario::read(file)?;
-        ensure!(
-            !whole.faults.iter().any(|fault| fault.what.is_of_disk()),
-            "{file}: the short turns of a comparison leave out its disk faults: compare two results of `run`"
-        );
-        let mut scenario = whole.as_trial(arguments.seconds);
+        let mut scenario = scenario::read(file)?.as_trial(arguments.seconds)?;
         scenario.check().context(file.to_owned())?;
         if let Plan::Spike { at_seconds, for_seconds, .. } = scenario.schedule {
             let end = at_seconds + for_seconds;

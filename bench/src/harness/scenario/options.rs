@@ -107,7 +107,7 @@ impl LoadOptions {
         );
         let scenario = self.applied_to(name.map(|name| read_with_pace(name, true)).transpose()?)?;
         let mut trial =
-            scenario.as_trial(self.duration.map_or(default_seconds, |time| time.as_secs_f64()));
+            scenario.as_trial(self.duration.map_or(default_seconds, |time| time.as_secs_f64()))?;
         replace(&mut trial.warm_up_seconds, self.warm_up.map(|time| time.as_secs_f64()));
 
         trial = at_rate(&trial, per_second);
