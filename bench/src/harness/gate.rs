@@ -184,7 +184,10 @@ fn judge_throughput(bound: ThroughputBound, outcome: &Outcome) -> Check {
         slowdown: bare / reached,
     });
     let finding = format!("{bound} is missed with {measured}");
-    Miss { finding, baseline, is_within_noise: 2.0 * reached > wanted }.judge(outcome)
+
+    // A noisy machine may halve the peak throughput, but it does not explain falling behind a fixed rate.
+    let is_within_noise = !outcome.is_open_loop && 2.0 * reached > wanted;
+    Miss { finding, baseline, is_within_noise }.judge(outcome)
 }
 
 fn met(finding: &str, outcome: &Outcome) -> Check {
@@ -332,6 +335,16 @@ mod tests {
         assert_eq!(status(400.0, 900.0), Status::Unknown);
         assert_eq!(status(200.0, 900.0), Status::Failed);
         assert_eq!(status(0.0, 900.0), Status::Failed);
+    }
+
+    #[test]
+    fn noise_does_not_excuse_falling_behind_a_fixed_rate() {
+        let status = |is_open_loop| {
+            let mut run = Outcome { is_open_loop, is_noisy: true, ..quiet_run() };
+            run.figures.per_second = 700.0;
+            status_of("throughput > 900", run, &Totals::default())
+        };
+        assert_eq!([true, false].map(status), [Status::Failed, Status::Unknown]);
     }
 
     #[test]

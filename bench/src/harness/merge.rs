@@ -88,10 +88,10 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
 
     // The individual parts may have had objectives, but those are not evaluated again for the merged result. So unless
     // a new objective is given, the merged result passes only if every part passed.
-    let has_not_passed =
-        |part: &Stored| part.outcome.checks.iter().any(|check| check.status != Status::Passed);
-    let failed_part =
-        parts.iter().position(has_not_passed).filter(|_| !arguments.gate.has_objectives());
+    let worst_part = parts.iter().map(|part| part.outcome.status()).enumerate();
+    let worst_part = worst_part.max_by_key(|(_, status)| *status);
+    let failed_part = worst_part
+        .filter(|(_, status)| *status != Status::Passed && !arguments.gate.has_objectives());
 
     let mut sum = parts.remove(0);
     arguments.gate.admit(&sum.outcome.scenario, folders.len())?;
@@ -105,12 +105,12 @@ pub fn run(arguments: &Arguments) -> Result<Status> {
         folders.len()
     ));
     sum.outcome.checks = arguments.gate.judge(&sum.outcome, &sum.samples.totals);
-    if let Some(at) = failed_part {
+    if let Some((at, status)) = failed_part {
         let finding = format!(
-            "{} has not passed by itself: give `merge` an --objective",
+            "{} has not passed by itself. To judge only the sum, give `merge` an --objective",
             folders[at].display()
         );
-        sum.outcome.checks.push(Check::new(Status::Unknown, &finding));
+        sum.outcome.checks.push(Check::new(status, &finding));
     }
 
     sum.publish(&arguments.out.clone().unwrap_or_else(|| results_folder("merged")))?;

@@ -191,7 +191,7 @@ fn stem(name: &str) -> String {
 }
 
 /// Measures the baseline, runs the scenario, prints its report, and writes the result to `out`. After Ctrl-C, this
-/// reports on the part that has run, and then returns an error.
+/// reports on the part that has run, and then returns an error, unless records were lost or changed.
 fn run_once(
     mut scenario: Scenario,
     target: &Target,
@@ -204,11 +204,20 @@ fn run_once(
     together.start_at.map(corelog_rig::run::time_until).transpose()?;
 
     let mut session = Session::start(target, &scenario)?;
+    std::fs::create_dir_all(out)
+        .and_then(|()| tempfile::tempfile_in(out))
+        .with_context(|| format!("cannot write {}: choose another --out", out.display()))?;
     let baseline = baselines::measure(&scenario, &session, baseline_seconds)?;
     let measured =
         session.measure_until_interrupted(&scenario, Progress::Shown, together.start_at)?;
 
     let mut notes = Vec::new();
+    if let Some(broker) = measured.degraded_broker {
+        notes.push(format!(
+            "The disk faults hit broker {broker}. A record that waited for a new leader counts for the \
+             broker that finally acknowledged it, in the stage `outside`."
+        ));
+    }
     if let Some(seconds) = measured.interrupted_at_seconds {
         if seconds <= scenario.warm_up_seconds {
             return Err(Interrupted).context("there are no figures before the end of the warm-up");
@@ -244,7 +253,12 @@ fn run_once(
     let outcome = Outcome { checks, notes, membership: together.membership(), ..outcome };
     let stored = Stored { outcome, samples: measured.samples };
     stored.publish(out)?;
-    ensure!(measured.interrupted_at_seconds.is_none(), Interrupted);
+
+    // A CI job that times out must not hide lost records behind the exit code of an interruption.
+    ensure!(
+        measured.interrupted_at_seconds.is_none() || !measured.checked.anomalies.is_empty(),
+        Interrupted
+    );
     Ok(stored)
 }
 

@@ -12,6 +12,10 @@ use corelog_rig::run::Machine;
 use corelog_rig::scenario::Scenario;
 use corelog_rig::schedule::Plan;
 
+/// A fixed rate must exceed a bound on throughput by this factor. The measured rate is always slightly lower, because
+/// the measurement ends only with the last acknowledgment.
+const RATE_HEADROOM: f64 = 1.02;
+
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Objective {
     Latency(LatencyBound),
@@ -142,7 +146,8 @@ impl fmt::Display for LatencyBound {
 
 impl ThroughputBound {
     fn parse(text: &str) -> Option<Self> {
-        let amount = text.trim().strip_prefix("throughput")?.trim().strip_prefix('>')?.trim();
+        let amount = text.trim().strip_prefix("throughput")?.trim().strip_prefix('>')?;
+        let amount = amount.trim_start_matches('=').trim();
         let amount = amount.strip_suffix("/s").unwrap_or(amount).replace(',', "");
         let bound = if amount.ends_with('B') {
             Self::BytesPerSecond(amount.parse::<ByteSize>().ok()?.as_u64() as f64)
@@ -181,9 +186,9 @@ impl ThroughputBound {
         };
         let (offered, record_bytes) = (per_second * benches as f64, scenario.records.bytes);
         ensure!(
-            offered > self.per_second(record_bytes),
-            "{self} cannot be met, because the load is only {}: raise --rate, or use --in-flight \
-             to send as fast as the broker answers",
+            offered >= RATE_HEADROOM * self.per_second(record_bytes),
+            "{self} needs a load that is at least 2 % higher, but the load is only {}: raise --rate or \
+             --size, or use --in-flight to send as fast as the broker answers",
             self.show(offered, record_bytes)
         );
         Ok(())
@@ -219,7 +224,7 @@ mod tests {
     fn throughput_objective_is_in_records_or_in_bytes_per_second() {
         for (text, shown, per_second) in [
             ("throughput > 1000", "throughput > 1,000 records/s", 1_000.0),
-            ("throughput>20,000/s", "throughput > 20,000 records/s", 20_000.0),
+            ("throughput>=20,000/s", "throughput > 20,000 records/s", 20_000.0),
             ("throughput > 50 MB/s", "throughput > 50 MB/s", 500_000.0),
         ] {
             let Ok(Objective::Throughput(bound)) = text.parse() else { panic!("{text}") };

@@ -415,6 +415,10 @@ fn checked(measured: &Measured) -> Checked {
     let mut anomalies: Vec<String> = result.anomalies.iter().map(ToString::to_string).collect();
     anomalies.extend(result.unread.iter().map(|reason| format!("not verified: {reason}")));
     let mut found = result.anomalies_found() + result.unread.len() as u64;
+    if let Some(crash) = &measured.crash {
+        found += 1;
+        anomalies.push(crash.clone());
+    }
     for (number, reader) in (1..).zip(measured.further_readers()) {
         if !reader.is_clean() {
             found += reader.anomalies.max(1);

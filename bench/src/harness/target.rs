@@ -92,8 +92,7 @@ impl Target {
         );
         // Try it now, before any time is spent on brokers and baselines.
         Throttle::check().context(
-            "cannot limit the disks. Run the bench with sudo, and a container with \
-             `--privileged --cgroupns=host`",
+            "cannot limit the disks. Run the bench with sudo (in a container, with `--privileged --cgroupns=host`)",
         )
     }
 

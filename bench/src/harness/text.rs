@@ -124,7 +124,7 @@ pub fn rates(outcome: &Outcome) -> String {
         with_two_digits(figures.megabytes_per_second)
     );
     if let Some(cpu) = figures.cpu_seconds_per_million {
-        text += &format!(", {cpu:.2} s of the broker's processor time per million");
+        text += &format!(", {cpu:.2} s of the broker's CPU time per million records");
     }
     text += ".";
     if figures.failed > 0 {

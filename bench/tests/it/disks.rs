@@ -34,7 +34,7 @@ fn run(folder: &Path, keys: &str) -> Value {
 /// The cgroups that this bench has created and not yet removed.
 fn cgroups_of(bench: &Child) -> Vec<PathBuf> {
     let root = Cgroup::io_folders(std::process::id()).pop().unwrap();
-    let prefix = format!("corelog-bench-{}-", bench.id());
+    let prefix = format!("corelog-bench-throttle-{}-", bench.id());
     let entries = std::fs::read_dir(root).unwrap().map(Result::unwrap);
     let own = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
     own.map(|entry| entry.path()).collect()
@@ -75,6 +75,7 @@ fn slow_disk_of_one_of_three_brokers_is_marked_in_the_report_and_loses_nothing()
     let Some((_machine, folder)) = machine::shared().filter(|_| can_be_limited()) else { return };
     let printed = succeeds(&mut measuring(&words("run slow-disk --scale 0.12"), folder.path()));
     assert!(printed.contains("(slow disk): records waited up to"), "{printed}");
+    assert!(printed.contains("The disk faults hit broker "), "{printed}");
     assert!(printed.contains("on a majority of 3 replicas. Its disk had no limit"), "{printed}");
     assert_eq!(result(folder.path())["verdict"]["acknowledged"], 3_000);
 }
@@ -119,6 +120,22 @@ fn no_cgroup_or_stalled_broker_outlives_the_bench_however_it_ends() {
         let has_exited = || corelog_rig::os::fact(&format!("/proc/{broker}/cmdline")).is_empty();
         until("the broker to exit", has_exited).unwrap();
     }
+}
+
+#[test]
+fn process_that_another_bench_is_limiting_is_refused() {
+    if !can_be_limited() {
+        return;
+    }
+    let mut idle = std::process::Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+    let origin = Cgroup::io_folders(idle.id());
+    let first = Throttle::attach(idle.id()).unwrap();
+    let error = Throttle::attach(idle.id()).err().unwrap();
+    assert!(error.to_string().contains("another bench"), "{error}");
+
+    drop(first);
+    assert_eq!(Cgroup::io_folders(idle.id()), origin);
+    idle.wait().unwrap();
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Tests a load test without a scenario file, and which topics it leaves behind on running brokers.
 
-use std::process::Child;
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use corelog::{Admin, Client, Position};
@@ -141,6 +142,29 @@ fn broker_that_dies_fails_the_run_which_keeps_its_figures() {
     let anomalies = result["verdict"]["anomalies"].to_string();
     assert!(anomalies.contains("not verified: the consumer failed"), "{anomalies}");
     assert!(!anomalies.contains("lost"), "{anomalies}");
+}
+
+#[test]
+fn crash_of_one_of_three_brokers_fails_the_run_although_no_record_is_lost() {
+    let Some((_machine, folder)) = machine::shared() else { return };
+    let line = "run --rate 20 --duration 8s --warm-up 0s --brokers 3";
+    let mut command = measuring(&words(line), folder.path());
+    let mut run = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+
+    // The first line of progress comes five seconds into the load.
+    let mut progress = BufReader::new(run.stderr.take().unwrap()).lines();
+    progress.find(|line| line.as_ref().unwrap().contains(" of 8 s")).unwrap().unwrap();
+    let children = corelog_rig::os::fact(&format!("/proc/{0}/task/{0}/children", run.id()));
+    let Some(broker) = children.split(' ').next_back().and_then(|pid| pid.parse().ok()) else {
+        run.kill().unwrap();
+        run.wait().unwrap();
+        return corelog_testhost::skip("the kernel does not list the children of a process");
+    };
+    kill_process(Pid::from_raw(broker).unwrap(), Signal::KILL).unwrap();
+
+    assert_eq!(run.wait().unwrap().code(), Some(1));
+    let anomalies = result(folder.path())["verdict"]["anomalies"].to_string();
+    assert!(anomalies.contains("broker 3 exited by itself"), "{anomalies}");
 }
 
 fn interrupt_run(driver: &str, address: fn(&Broker) -> String) {

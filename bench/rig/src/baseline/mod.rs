@@ -178,6 +178,16 @@ mod tests {
     }
 
     #[test]
+    fn record_that_is_larger_than_one_socket_read_is_acknowledged() {
+        let Some(folder) = corelog_testhost::real_directory() else { return };
+        let options = Options { replicas: 3, file_bytes: 8 << 20, ..Options::seconds(0.1) };
+        let shape = Shape { record_bytes: 900_000, ..Shape::closed("the largest records", 2, 3) };
+        assert!(
+            run_loop(folder.path(), Mode::Durable, &shape, &options).unwrap().batches_in_all > 0
+        );
+    }
+
+    #[test]
     fn every_follower_writes_the_batches_to_its_own_file() {
         let Some(folder) = corelog_testhost::real_directory() else { return };
         let options = Options { replicas: 3, file_bytes: 8 << 20, ..Options::seconds(0.1) };

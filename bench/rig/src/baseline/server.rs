@@ -16,7 +16,7 @@ use corelog_protocol::Durability;
 use corelog_protocol::frame::FrameKind;
 
 use super::ring::{Order, Ring};
-use super::write_groups::{RECEIVE_BYTES, WriteGroups};
+use super::write_groups::{RECEIVE_BUFFER_BYTES, RECEIVE_BYTES, WriteGroups};
 use super::{Mode, Options};
 use crate::load::wire;
 
@@ -111,7 +111,11 @@ impl<'a> Server<'a> {
         let mut ring = Ring::new(options.backend, file)?;
         let mut connections = Vec::new();
         for (connection, socket) in followers.iter().chain(clients).enumerate() {
-            connections.push(Connection { socket, received: vec![0; RECEIVE_BYTES], filled: 0 });
+            connections.push(Connection {
+                socket,
+                received: vec![0; RECEIVE_BUFFER_BYTES],
+                filled: 0,
+            });
             ring.push(Order::Poll { connection, socket })?;
         }
         Ok(Self {
@@ -177,9 +181,10 @@ impl<'a> Server<'a> {
     /// Reads from a readable connection, and polls it again. Returns false if the peer has closed it.
     fn read(&mut self, connection: usize) -> Result<bool> {
         let Connection { socket, received, filled } = &mut self.connections[connection];
-        let count = socket.read(&mut received[*filled..])?;
+        let end = received.len().min(*filled + RECEIVE_BYTES);
+        let count = socket.read(&mut received[*filled..end])?;
         if count == 0 {
-            ensure!(*filled == 0, "a frame is cut short, or larger than {RECEIVE_BYTES} bytes");
+            ensure!(*filled == 0, "a frame is cut short");
             return Ok(false);
         }
         *filled += count;
@@ -263,8 +268,10 @@ impl<'a> Server<'a> {
 impl Connection<'_> {
     /// Removes this many bytes from the start of the receive buffer.
     fn consume(&mut self, bytes: usize) {
-        self.received.copy_within(bytes..self.filled, 0);
-        self.filled -= bytes;
+        if bytes > 0 {
+            self.received.copy_within(bytes..self.filled, 0);
+            self.filled -= bytes;
+        }
     }
 }
 

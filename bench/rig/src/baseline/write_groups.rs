@@ -6,6 +6,7 @@ use std::mem;
 
 use super::disk::{BLOCK, Buffer};
 use super::ring::Order;
+use crate::load::wire::FRAME_BYTES_MAX;
 
 /// What the bare loop guarantees when it acknowledges a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +33,11 @@ impl Mode {
 pub const RECEIVE_BYTES: usize = 256 << 10;
 /// A write group is full once it reaches this size.
 const TARGET_BYTES: usize = 1 << 20;
-/// The buffer must hold a full write group plus the batches from one more socket read. Those batches take less than
-/// twice the size of the read, because a log entry is always less than twice the size of the frame that it arrived in.
-const BUFFER_BYTES: usize = TARGET_BYTES + 2 * RECEIVE_BYTES;
+/// Size of a connection's receive buffer, which holds an incomplete frame and one more read.
+pub const RECEIVE_BUFFER_BYTES: usize = FRAME_BYTES_MAX as usize + RECEIVE_BYTES;
+/// The buffer must hold a full write group plus the batches from one more receive buffer. Those batches take less than
+/// twice its size, because a log entry is always less than twice the size of the frame that it arrived in.
+const BUFFER_BYTES: usize = TARGET_BYTES + 2 * RECEIVE_BUFFER_BYTES;
 const IN_FLIGHT_MAX: usize = 4;
 /// A write group of this size is submitted even while earlier ones are in flight.
 const PIPELINE_BYTES: usize = 64 << 10;

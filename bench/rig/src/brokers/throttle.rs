@@ -38,6 +38,9 @@ done
 exit 1
 "#;
 
+/// The start of our cgroups' names.
+const PREFIX: &str = "corelog-bench-throttle-";
+
 /// The lowest bandwidth that cgroup v2 accepts. At this rate, a single block takes over half an hour.
 const STALLED_BYTES_PER_SECOND: u32 = 2;
 
@@ -70,8 +73,14 @@ impl Throttle {
     /// Moves a process into a new cgroup, which has no limit yet.
     ///
     /// # Errors
-    /// [`NeedsRoot`], if the cgroup cannot be created.
+    /// [`NeedsRoot`], if the cgroup cannot be created. Also fails if the process already has a throttle.
     pub fn attach(process: u32) -> Result<Self> {
+        // Leaving another bench's cgroup would end its limit, and neither bench could restore the original cgroup.
+        let cgroups = os::fact(&format!("/proc/{process}/cgroup"));
+        ensure!(
+            !cgroups.contains(PREFIX),
+            "another bench is limiting the disk of process {process}"
+        );
         Self::create(process).context(NeedsRoot("disk limits"))
     }
 
@@ -81,7 +90,7 @@ impl Throttle {
             .first()
             .zip(folders.last())
             .context("no cgroup controller for I/O is mounted")?;
-        let cgroup = root.join(format!("corelog-bench-{}-{process}", std::process::id()));
+        let cgroup = root.join(format!("{PREFIX}{}-{process}", std::process::id()));
 
         // In version 2, a cgroup has only the controllers that its parent enables.
         let controllers = root.join("cgroup.subtree_control");

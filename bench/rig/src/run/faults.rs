@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use corelog::BrokerId;
 use corelog::cluster::{ClusterStatusReply, NoPlan, plan_balance};
 
 use super::disks::Disks;
@@ -14,14 +15,21 @@ use crate::drivers::Driver;
 use crate::faults::{Fault, Injector};
 use crate::scenario::FaultKind;
 
-/// Injects each fault at its scheduled time, for as long as the run lasts. Returns the brokers' resource usage.
+/// What [`inflict`] has learned about the brokers. It knows nothing about brokers that the bench did not start.
+#[derive(Default)]
+pub struct Inflicted {
+    pub resources: Vec<Resources>,
+    pub degraded_broker: Option<BrokerId>,
+}
+
+/// Injects each fault at its scheduled time, for as long as the run lasts.
 pub fn inflict(
     run: &Run<'_>,
     driver: &dyn Driver,
     processes: &mut Processes<'_>,
     disks: &mut Disks,
     work: &mut WorkMeter,
-) -> Result<Vec<Resources>> {
+) -> Result<Inflicted> {
     let mut meter = ResourceMeter::default();
     let mut injector = Injector::new(run.content.seed);
     let mut degraded_broker = None;
@@ -81,7 +89,10 @@ pub fn inflict(
         }
         disks.reset(&processes.ids().unwrap_or_default())?;
     }
-    Ok(processes.started().map(|brokers| meter.finish(run, brokers)).unwrap_or_default())
+
+    let Some(brokers) = processes.started() else { return Ok(Inflicted::default()) };
+    let degraded_broker = degraded_broker.map(|at| brokers.id(at));
+    Ok(Inflicted { resources: meter.finish(run, brokers), degraded_broker })
 }
 
 /// Gives a broker that has just joined its share of the replicas. Fails after `timeout` without progress.

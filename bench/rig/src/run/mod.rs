@@ -20,7 +20,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, anyhow, ensure};
+use corelog_protocol::ids::BrokerId;
 pub use disks::Disks;
+use faults::Inflicted;
 pub use machine::Machine;
 pub use processes::Processes;
 use progress::Meter;
@@ -367,6 +369,10 @@ pub struct Attempt<'a> {
 pub struct Measured {
     pub about: About,
     pub checked: CheckResult,
+    /// Set if a broker has exited by itself. A cluster hides that from its clients, but the run has failed.
+    pub crash: Option<String>,
+    /// The broker that the disk faults have hit, if the bench has started it.
+    pub degraded_broker: Option<BrokerId>,
     pub samples: Samples,
     /// The point in the run at which Ctrl-C stopped the sending.
     pub interrupted_at_seconds: Option<f64>,
@@ -395,9 +401,11 @@ impl Measured {
         self.catch_up.iter().chain(&self.fan_out).chain(&self.backlog)
     }
 
-    /// Whether every record was verified and every reader finished.
+    /// Whether every record was verified, every reader finished, and no broker crashed.
     pub fn is_clean(&self) -> bool {
-        self.checked.is_clean() && self.further_readers().all(CatchUp::is_clean)
+        self.checked.is_clean()
+            && self.crash.is_none()
+            && self.further_readers().all(CatchUp::is_clean)
     }
 
     /// Whether every record was acknowledged, with no rejections and no missing responses.
@@ -443,24 +451,26 @@ pub fn measure(
     let ids = processes.ids().filter(|_| is_fixed);
     let broker_seconds = || Some(ids.as_ref()?.iter().copied().map(os::cpu_seconds_of).sum());
 
-    let ((resources, conditions, interrupted_at_seconds), mut finished) =
-        prepared.run(progress, |run| {
-            std::thread::scope(|scope| {
-                let watching = scope.spawn(|| {
-                    let machine = Machine::watch(run, broker_seconds);
-                    if interrupt.is_raised() {
-                        anstream::eprintln!(
-                            "Verifying the records so far. Another Ctrl-C quits at once."
-                        );
-                    }
-                    Ok((machine, interrupt.is_raised().then(|| run.now() as f64 / 1e9)))
-                });
-                let resources = faults::inflict(run, driver, &mut processes, disks, &mut work);
-                let resources = resources.inspect_err(|_| run.advance(Phase::Over))?;
-                let (machine, interrupted_at) = join(watching)?;
-                Ok((resources, machine, interrupted_at))
-            })
-        })?;
+    let (
+        (Inflicted { resources, degraded_broker }, conditions, interrupted_at_seconds),
+        mut finished,
+    ) = prepared.run(progress, |run| {
+        std::thread::scope(|scope| {
+            let watching = scope.spawn(|| {
+                let machine = Machine::watch(run, broker_seconds);
+                if interrupt.is_raised() {
+                    anstream::eprintln!(
+                        "Verifying the records so far. Another Ctrl-C quits at once."
+                    );
+                }
+                Ok((machine, interrupt.is_raised().then(|| run.now() as f64 / 1e9)))
+            });
+            let inflicted = faults::inflict(run, driver, &mut processes, disks, &mut work);
+            let inflicted = inflicted.inspect_err(|_| run.advance(Phase::Over))?;
+            let (machine, interrupted_at) = join(watching)?;
+            Ok((inflicted, machine, interrupted_at))
+        })
+    })?;
 
     // If the consumer never worked, the setup is wrong. If the consumer failed later, that failure is part of the
     // result.
@@ -486,6 +496,12 @@ pub fn measure(
     let mut disk_read_per_byte =
         processes.disk_read_per_byte(read_before, delivered_bytes).filter(|_| !is_killed);
 
+    // Only the first line goes into the report, because the rest is the broker's log.
+    let crash = processes.check().err().map(|error| {
+        anstream::eprintln!("{error:#}");
+        error.to_string().split([';', '\n']).next().unwrap_or_default().to_owned()
+    });
+
     // The backlog comes last, since emptying the caches may restart the brokers and so reset their counters.
     let mut backlog = None;
     if scenario.readers.backlog && !interrupt.is_raised() && checked.unread.is_empty() {
@@ -502,6 +518,8 @@ pub fn measure(
     Ok(Measured {
         about: driver.about(),
         checked,
+        crash,
+        degraded_broker,
         samples: Samples { series, totals, stages },
         interrupted_at_seconds: interrupted_at_seconds
             .or(interrupt.is_raised().then_some(scenario.seconds)),

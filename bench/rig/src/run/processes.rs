@@ -53,6 +53,20 @@ impl Processes<'_> {
         }
     }
 
+    /// # Errors
+    /// If a broker has exited by itself. The first line of the error says which one, and contains no path.
+    pub fn check(&mut self) -> Result<()> {
+        match self {
+            Self::Started(brokers) => brokers.check(),
+            Self::Given(ids) => ids.iter().try_for_each(|id| {
+                // A process that has exited has no command line, even before its parent has reaped it.
+                let is_alive = !os::fact(&format!("/proc/{id}/cmdline")).is_empty();
+                ensure!(is_alive, "the broker with process id {id} has exited");
+                Ok(())
+            }),
+        }
+    }
+
     pub fn ids(&self) -> Option<Vec<u32>> {
         let ids: Vec<u32> = match self {
             Self::Started(brokers) => brokers.processes(),

@@ -62,13 +62,17 @@ impl Chart {
             svg += &label(at, bottom + 15.0, "middle", text);
         }
         svg += &label(f64::midpoint(LEFT, right), HEIGHT - 6.0, "middle", self.x.label);
+        let mut previous_name = "";
         for Band { name, from, to } in bands {
             let left = x(*from).min(right);
             let (width, height) = ((x(*to).min(right) - left).max(2.0), bottom - TOP);
             svg += &format!(
                 r#"<rect class="band" x="{left:.1}" y="{TOP}" width="{width:.1}" height="{height}"/>"#
             );
-            svg += &label((left + width / 2.0).min(right - 30.0), TOP - 4.0, "middle", name);
+            // The labels of repeated faults would overlap.
+            if std::mem::replace(&mut previous_name, name) != *name {
+                svg += &label((left + width / 2.0).min(right - 30.0), TOP - 4.0, "middle", name);
+            }
         }
         for line in &self.lines {
             let mut path = String::new();

@@ -82,7 +82,14 @@ pub fn render(outcome: &Outcome) -> String {
     let mut reasons: Vec<_> = checks.chain([verification]).collect();
     reasons.sort_by_key(|(status, _)| Reverse(*status));
 
-    let reasons: Vec<_> = reasons.into_iter().map(|(_, sentence)| sentence).collect();
+    let mut reasons: Vec<_> = reasons.into_iter().map(|(_, sentence)| sentence).collect();
+    match outcome.status() {
+        Status::Passed if outcome.checks.is_empty() => {
+            reasons.push("No objective was set, so latency and throughput were not judged.".into());
+        }
+        Status::Unknown => reasons.push("Repeat the run, if possible on a quieter machine.".into()),
+        Status::Passed | Status::Failed => {}
+    }
     let html = verdict(outcome.status(), &reasons.join("\n")) + &body(outcome);
     document(&outcome.scenario.title, &html)
 }
@@ -354,7 +361,7 @@ fn baseline(outcome: &Outcome) -> String {
     let Some(baseline) = &outcome.baseline else { return String::new() };
     let mut html = String::from("<h2>Compared with the baseline</h2>");
     html += &table(&text::ratios(outcome));
-    let purpose = "Ratios can be compared between machines, but absolute figures cannot. \
+    let purpose = "Ratios can be compared between quiet machines, but absolute figures cannot. \
         On their own, the disk and the network of this machine were this fast:";
     html = paragraphs(html, &[format!("{} {purpose}", text::baseline(outcome))]);
     html += "<dl>";
