@@ -122,7 +122,8 @@ struct SideResult {
     name: String,
     about: About,
     brokers: String,
-    /// Whether every record was acknowledged and verified, in every round including the warm-up.
+    /// Whether every record was verified and, unless the scenario has faults, acknowledged. This covers every round
+    /// including the warm-up.
     is_verified: bool,
     rounds: Vec<Round>,
 }
@@ -134,6 +135,9 @@ struct Round {
     is_noisy: bool,
     steal_percent: f64,
     acknowledged: u64,
+    /// Records that were rejected or never acknowledged.
+    #[serde(default)]
+    failed: u64,
     per_second: f64,
     /// Response times, or service times in a closed loop.
     p50_ns: u64,
@@ -212,7 +216,11 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             let partitions = scenario.topics.count * scenario.topics.partitions;
             std::thread::sleep(DELETION_TIME.max(DELETION_TIME_PER_PARTITION * partitions));
             rustix::fs::sync();
-            result.is_verified &= measured.is_clean() && measured.is_all_acknowledged();
+
+            // As in `run`, a fault may cause errors, which the table shows. It must not cause a loss.
+            let may_have_errors = !scenario.faults.is_empty();
+            result.is_verified &=
+                measured.is_clean() && (may_have_errors || measured.is_all_acknowledged());
             if round > 0 {
                 result.rounds.push(Round::of(scenario, &measured));
             }
@@ -306,6 +314,7 @@ impl Round {
             is_noisy: is_noisy(scenario, &measured.conditions),
             steal_percent: measured.conditions.steal_percent,
             acknowledged: totals.acknowledged,
+            failed: totals.failed,
             per_second: measured.per_second(scenario),
             p50_ns: times.at(0.5),
             p99_ns: times.at(0.99),
@@ -372,6 +381,9 @@ impl Report {
         };
         let nanos: fn(f64) -> String = |value| show(value as u64);
         add("acknowledged per second", |round| Some(round.per_second), thousands);
+        if !self.scenario.faults.is_empty() {
+            add("records with an error", |round| Some(round.failed as f64), thousands);
+        }
         add(&format!("{} p50", self.time_name()), |round| Some(round.p50_ns as f64), nanos);
         add(&format!("{} p99", self.time_name()), |round| Some(round.p99_ns as f64), nanos);
         add("producer to reader p50", |round| Some(round.end_to_end_p50_ns? as f64), nanos);

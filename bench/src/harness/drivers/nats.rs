@@ -25,6 +25,9 @@ use super::order::Order;
 
 const KEY: &str = "key";
 
+/// How long to wait for an acknowledgment. The library's default is 5 s, whereas the other drivers wait this long.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Number of records that the reader's tasks prefetch.
 const READY_MAX: usize = 10_000;
 
@@ -49,7 +52,9 @@ impl Nats {
     fn context(&self) -> Result<Context> {
         let client = self.runtime.block_on(async_nats::connect(self.address.to_string()));
         let _within = self.runtime.enter();
-        Ok(jetstream::new(client?))
+        let mut context = jetstream::new(client?);
+        context.set_timeout(TIMEOUT);
+        Ok(context)
     }
 }
 
