@@ -191,7 +191,7 @@ fn stem(name: &str) -> String {
 }
 
 /// Measures the baseline, runs the scenario, prints its report, and writes the result to `out`. After Ctrl-C, this
-/// reports on the part that has run, and then returns an error, unless records were lost or changed.
+/// reports on the part that has run, and then returns an error, unless the run has already failed.
 fn run_once(
     mut scenario: Scenario,
     target: &Target,
@@ -204,8 +204,7 @@ fn run_once(
     together.start_at.map(corelog_rig::run::time_until).transpose()?;
 
     let mut session = Session::start(target, &scenario)?;
-    std::fs::create_dir_all(out)
-        .and_then(|()| tempfile::tempfile_in(out))
+    check_writable(out)
         .with_context(|| format!("cannot write {}: choose another --out", out.display()))?;
     let baseline = baselines::measure(&scenario, &session, baseline_seconds)?;
     let measured =
@@ -251,15 +250,19 @@ fn run_once(
 
     let checks = gate.judge(&outcome, &measured.samples.totals);
     let outcome = Outcome { checks, notes, membership: together.membership(), ..outcome };
+    // A CI job that times out must not hide lost records or a crash behind the exit code of an interruption.
+    let has_verdict = measured.interrupted_at_seconds.is_none() || measured.has_anomalies();
+
     let stored = Stored { outcome, samples: measured.samples };
     stored.publish(out)?;
-
-    // A CI job that times out must not hide lost records behind the exit code of an interruption.
-    ensure!(
-        measured.interrupted_at_seconds.is_none() || !measured.checked.anomalies.is_empty(),
-        Interrupted
-    );
+    ensure!(has_verdict, Interrupted);
     Ok(stored)
+}
+
+/// Checks that a result can be stored in this folder, without creating it for a run that may still fail.
+fn check_writable(folder: &Path) -> std::io::Result<()> {
+    let existing = folder.ancestors().find(|path| path.exists());
+    tempfile::tempfile_in(existing.unwrap_or(Path::new("."))).map(drop)
 }
 
 fn serve(config: &Path) -> Result<()> {

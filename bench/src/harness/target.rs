@@ -67,10 +67,7 @@ impl Target {
 
     /// Checks that the bench can do to the brokers' processes what the scenario asks for.
     fn check_processes(&self, scenario: &Scenario) -> Result<()> {
-        for pid in &self.pid {
-            let exists = Path::new(&format!("/proc/{pid}")).exists();
-            ensure!(exists, "this machine has no process {pid}");
-        }
+        Processes::Given(&self.pid).check()?;
         ensure!(
             !self.is_running() || scenario.faults.iter().all(|fault| fault.what.is_disk_fault()),
             "these `faults` need brokers that this command starts: those of --broker or --profile cannot be stopped"
@@ -409,13 +406,14 @@ impl Session {
         };
         let attempt = Attempt { seed: self.seed, progress, interrupt: &self.interrupt, start };
         let measure = || {
+            let is_given = matches!(processes, Processes::Given(_));
+            let measured = run::measure(scenario, driver, processes, &mut self.disks, attempt);
+
             // Given brokers are limited only during the measurement, because another session may use them next.
-            let mut of_given_brokers = Disks::new(scenario);
-            let disks = match processes {
-                Processes::Started(_) => &mut self.disks,
-                Processes::Given(_) => &mut of_given_brokers,
-            };
-            run::measure(scenario, driver, processes, disks, attempt)
+            if is_given {
+                self.disks.reset(&[])?;
+            }
+            measured
         };
         let Some(load) = scenario.neighbour else { return measure() };
 

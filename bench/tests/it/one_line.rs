@@ -146,14 +146,25 @@ fn broker_that_dies_fails_the_run_which_keeps_its_figures() {
 
 #[test]
 fn crash_of_one_of_three_brokers_fails_the_run_although_no_record_is_lost() {
+    crash_a_broker(8, |_| {});
+}
+
+#[test]
+fn interrupted_run_fails_if_a_broker_has_crashed() {
+    crash_a_broker(300, |run| kill_process(Pid::from_child(run), Signal::INT).unwrap());
+}
+
+/// Kills one of three brokers under load, calls `then` with the bench's process, and expects the run to fail.
+fn crash_a_broker(run_seconds: u32, then: fn(&Child)) {
     let Some((_machine, folder)) = machine::shared() else { return };
-    let line = "run --rate 20 --duration 8s --warm-up 0s --brokers 3";
-    let mut command = measuring(&words(line), folder.path());
+    let line = format!("run --rate 20 --duration {run_seconds}s --warm-up 0s --brokers 3");
+    let mut command = measuring(&words(&line), folder.path());
     let mut run = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
 
     // The first line of progress comes five seconds into the load.
     let mut progress = BufReader::new(run.stderr.take().unwrap()).lines();
-    progress.find(|line| line.as_ref().unwrap().contains(" of 8 s")).unwrap().unwrap();
+    let of_total = format!(" of {run_seconds} s");
+    progress.find(|line| line.as_ref().unwrap().contains(&of_total)).unwrap().unwrap();
     let children = corelog_rig::os::fact(&format!("/proc/{0}/task/{0}/children", run.id()));
     let Some(broker) = children.split(' ').next_back().and_then(|pid| pid.parse().ok()) else {
         run.kill().unwrap();
@@ -161,6 +172,7 @@ fn crash_of_one_of_three_brokers_fails_the_run_although_no_record_is_lost() {
         return corelog_testhost::skip("the kernel does not list the children of a process");
     };
     kill_process(Pid::from_raw(broker).unwrap(), Signal::KILL).unwrap();
+    then(&run);
 
     assert_eq!(run.wait().unwrap().code(), Some(1));
     let anomalies = result(folder.path())["verdict"]["anomalies"].to_string();

@@ -421,7 +421,7 @@ impl Brokers {
     pub fn stop_all(&mut self) -> Result<Vec<String>> {
         (0..self.nodes.len()).try_for_each(|at| self.signal(at, Signal::TERM))?;
         let stopped = (0..self.nodes.len()).map(|at| self.wait_for_stop(at));
-        Ok(stopped.filter_map(Result::err).map(|error| error.to_string()).collect())
+        Ok(stopped.filter_map(Result::err).map(|error| format!("{error:#}")).collect())
     }
 
     fn wait_for_stop(&mut self, at: usize) -> Result<()> {
@@ -444,12 +444,12 @@ impl Brokers {
         self.failure(at, &format!("exited by itself ({status})"))
     }
 
-    /// Builds an error that includes the last lines of the broker's log.
+    /// Builds an error whose cause is the end of the broker's log. The error itself is one line without a path.
     fn failure(&self, at: usize, what: &str) -> anyhow::Error {
         let text = fs::read_to_string(self.folder(at).join("corelogd.log")).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();
         let last = lines[lines.len().saturating_sub(10)..].join("\n");
-        anyhow!("broker {} {what}; the end of its log:\n{last}", self.id(at))
+        anyhow!("the end of its log:\n{last}").context(format!("broker {} {what}", self.id(at)))
     }
 }
 

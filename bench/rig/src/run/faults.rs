@@ -15,7 +15,7 @@ use crate::drivers::Driver;
 use crate::faults::{Fault, Injector};
 use crate::scenario::FaultKind;
 
-/// What [`inflict`] has learned about the brokers. It knows nothing about brokers that the bench did not start.
+/// Observations of the brokers during the faults. Empty for brokers that the bench did not start.
 #[derive(Default)]
 pub struct Inflicted {
     pub resources: Vec<Resources>,
@@ -43,17 +43,13 @@ pub fn inflict(
         }
 
         match (fault.what, processes.started()) {
-            (FaultKind::SlowDisk | FaultKind::StallDisk, brokers) => {
-                // The bench does not know which given process is which broker, so it takes the first one.
-                let at = match (degraded_broker, brokers) {
-                    (Some(at), _) => at,
-                    (None, Some(brokers)) => leader(driver, brokers)?,
-                    (None, None) => 0,
-                };
+            (FaultKind::SlowDisk | FaultKind::StallDisk, _) => {
+                // All disk faults of a run hit the same broker, even after it has lost its leaderships.
+                let at = degraded_broker.map_or_else(|| disk_victim(driver, processes), Ok)?;
                 degraded_broker = Some(at);
-                let process = processes.ids().and_then(|ids| ids.get(at).copied());
+                let process = processes.id(at).context("the broker's process id is unknown")?;
                 let limit = fault.write_iops.map_or(WriteLimit::Stalled, WriteLimit::Iops);
-                disks.limit(process.context("the broker's process id is unknown")?, limit)?;
+                disks.limit(process, limit)?;
             }
             (_, None) => bail!("this fault needs brokers that the bench has started"),
             (FaultKind::Freeze, Some(brokers)) => {
@@ -111,6 +107,12 @@ fn rebalance(
     };
     let balanced = brokers.admin_client()?.admin().carry_out_plan(plan, timeout, |_| on_progress());
     balanced.map(drop).context("the balance after the join")
+}
+
+/// Index of the broker that the disk faults hit: the leader of the first partition. The bench cannot tell which given
+/// process is that leader, so it takes the first one.
+fn disk_victim(driver: &dyn Driver, processes: &mut Processes<'_>) -> Result<usize> {
+    processes.started().map_or(Ok(0), |brokers| leader(driver, brokers))
 }
 
 /// Index of the broker that leads the first partition. If there is no leader, returns the index of the first broker.

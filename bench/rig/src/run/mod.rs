@@ -408,6 +408,14 @@ impl Measured {
             && self.further_readers().all(CatchUp::is_clean)
     }
 
+    /// Whether a reader found lost or changed records, or a broker crashed. Unlike an incomplete read, an interruption
+    /// cannot explain either.
+    pub fn has_anomalies(&self) -> bool {
+        !self.checked.anomalies.is_empty()
+            || self.crash.is_some()
+            || self.further_readers().any(|reader| reader.anomalies > 0)
+    }
+
     /// Whether every record was acknowledged, with no rejections and no missing responses.
     pub fn is_all_acknowledged(&self) -> bool {
         let counts = self.checked.total();
@@ -418,6 +426,13 @@ impl Measured {
     pub fn per_second(&self, scenario: &Scenario) -> f64 {
         self.samples.totals.acknowledged as f64 / self.samples.seconds_of(scenario)
     }
+}
+
+/// Observations made while the load runs.
+struct Observed {
+    inflicted: Inflicted,
+    conditions: Machine,
+    interrupted_at_seconds: Option<f64>,
 }
 
 /// Creates new topics, and runs a scenario on them, including the scenario's faults.
@@ -451,10 +466,7 @@ pub fn measure(
     let ids = processes.ids().filter(|_| is_fixed);
     let broker_seconds = || Some(ids.as_ref()?.iter().copied().map(os::cpu_seconds_of).sum());
 
-    let (
-        (Inflicted { resources, degraded_broker }, conditions, interrupted_at_seconds),
-        mut finished,
-    ) = prepared.run(progress, |run| {
+    let (observed, mut finished) = prepared.run(progress, |run| {
         std::thread::scope(|scope| {
             let watching = scope.spawn(|| {
                 let machine = Machine::watch(run, broker_seconds);
@@ -467,8 +479,8 @@ pub fn measure(
             });
             let inflicted = faults::inflict(run, driver, &mut processes, disks, &mut work);
             let inflicted = inflicted.inspect_err(|_| run.advance(Phase::Over))?;
-            let (machine, interrupted_at) = join(watching)?;
-            Ok((inflicted, machine, interrupted_at))
+            let (conditions, interrupted_at_seconds) = join(watching)?;
+            Ok(Observed { inflicted, conditions, interrupted_at_seconds })
         })
     })?;
 
@@ -496,10 +508,10 @@ pub fn measure(
     let mut disk_read_per_byte =
         processes.disk_read_per_byte(read_before, delivered_bytes).filter(|_| !is_killed);
 
-    // Only the first line goes into the report, because the rest is the broker's log.
+    // The error's cause is the broker's log, which has local paths, so it stays out of the report.
     let crash = processes.check().err().map(|error| {
         anstream::eprintln!("{error:#}");
-        error.to_string().split([';', '\n']).next().unwrap_or_default().to_owned()
+        error.to_string()
     });
 
     // The backlog comes last, since emptying the caches may restart the brokers and so reset their counters.
@@ -519,18 +531,19 @@ pub fn measure(
         about: driver.about(),
         checked,
         crash,
-        degraded_broker,
+        degraded_broker: observed.inflicted.degraded_broker,
         samples: Samples { series, totals, stages },
-        interrupted_at_seconds: interrupted_at_seconds
+        interrupted_at_seconds: observed
+            .interrupted_at_seconds
             .or(interrupt.is_raised().then_some(scenario.seconds)),
         catch_up: finished.catch_up,
         fan_out: finished.fan_out,
         backlog,
         disk_read_per_byte,
-        conditions,
+        conditions: observed.conditions,
         began,
         shards: work.sums,
-        resources,
+        resources: observed.inflicted.resources,
         // The CPU time of a killed process is lost.
         broker_cpu_seconds: cpu.filter(|_| !is_killed),
         seconds,

@@ -54,16 +54,24 @@ impl Processes<'_> {
     }
 
     /// # Errors
-    /// If a broker has exited by itself. The first line of the error says which one, and contains no path.
+    /// If a broker has exited by itself. The error says which one, and its cause may quote the broker's log.
     pub fn check(&mut self) -> Result<()> {
         match self {
             Self::Started(brokers) => brokers.check(),
             Self::Given(ids) => ids.iter().try_for_each(|id| {
                 // A process that has exited has no command line, even before its parent has reaped it.
                 let is_alive = !os::fact(&format!("/proc/{id}/cmdline")).is_empty();
-                ensure!(is_alive, "the broker with process id {id} has exited");
+                ensure!(is_alive, "the broker with process id {id} is not running");
                 Ok(())
             }),
+        }
+    }
+
+    /// Process id of a started broker by its index, or of a given broker by its position in the list.
+    pub fn id(&self, at: usize) -> Option<u32> {
+        match self {
+            Self::Started(brokers) => brokers.process(at),
+            Self::Given(ids) => ids.get(at).copied(),
         }
     }
 
