@@ -115,7 +115,7 @@ pub fn bare_loop(scenario: &Scenario, session: &Session, seconds: f64) -> Result
     let per_second = loaded.records_per_second();
     let is_overloaded = match shape.pace {
         Pace::PerSecond(offered) => {
-            // At a low rate, a single missing record must not count as a lag.
+            // Allow for one record that is still in flight, which at a low rate would otherwise look like a long lag.
             let lag_seconds = seconds - (loaded.records + 1) as f64 / offered;
             lag_seconds > LAG_SECONDS_MAX.max(LAG_SHARE_MAX * seconds)
         }
@@ -133,7 +133,7 @@ pub fn bare_loop(scenario: &Scenario, session: &Session, seconds: f64) -> Result
 fn options(scenario: &Scenario, session: &Session, seconds: f64) -> Options {
     let mut options = Options::seconds(seconds);
     options.file_bytes = 64 << 20;
-    // At the other levels, an acknowledgment does not wait for any follower.
+    // Only a quorum acknowledgment waits for followers, so the other durability levels keep a single replica.
     if scenario.records.level.is_quorum() {
         options.replicas = scenario.broker.replicas();
     }

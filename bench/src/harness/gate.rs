@@ -176,7 +176,7 @@ fn judge_throughput(bound: ThroughputBound, outcome: &Outcome) -> Check {
         return met(&format!("{bound} is met with {measured}"), outcome);
     }
 
-    // With a varying schedule, the baseline runs at the base rate, so only a closed loop shows what it can do.
+    // Only a closed loop measures the baseline's capacity. In an open loop, its throughput is just the offered rate.
     let baseline = outcome.baseline.as_ref().filter(|_| !outcome.is_open_loop);
     let bare = baseline.and_then(Baseline::worst_per_second);
     let baseline = bare.filter(|bare| *bare <= wanted).map(|bare| BaselineMiss {
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn baseline_excuses_nothing_if_it_was_overloaded_or_on_another_machine() {
+    fn missed_objective_fails_if_the_baseline_was_overloaded_or_on_another_machine() {
         let overloaded = |run: &mut Outcome| {
             baseline(run).same_load = BareLoop { is_overloaded: true, ..bare_loop_with_p99(22) };
         };

@@ -49,8 +49,8 @@ fn iops_limit_holds_before_and_after_a_restart_of_the_broker() {
          faults = [{ what = 'kill', at_seconds = 1, for_seconds = 0.1 }]",
     );
 
-    // With one record in flight, each needs its own write. The restarted broker is unlimited until it responds, so one
-    // second of the run may be faster.
+    // With one record in flight, every record needs its own write, so the limit caps the rate. The bench limits the
+    // restarted broker only once it responds, so a few intervals may be faster.
     let intervals = result["intervals"].as_array().unwrap();
     let rates = intervals.iter().map(|interval| interval["acknowledged_per_second"].as_f64());
     let too_fast = rates.filter(|rate| *rate > Some(60.0)).count();
@@ -92,7 +92,7 @@ fn broker_that_is_really_slow_fails_the_gate() {
 }
 
 #[test]
-fn no_cgroup_or_stalled_broker_outlives_the_bench_however_it_ends() {
+fn cgroups_and_stalled_brokers_are_cleaned_up_after_any_exit() {
     let Some((_machine, folder)) = machine::shared().filter(|_| can_be_limited()) else { return };
     let keys = "seconds = 900\nschedule = { kind = 'constant', per_second = 100 }\n\
                 faults = [{ what = 'stall_disk', at_seconds = 0.2, for_seconds = 800 }]";

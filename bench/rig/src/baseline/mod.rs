@@ -96,7 +96,7 @@ pub fn run_loop(folder: &Path, mode: Mode, shape: &Shape, options: &Options) -> 
         _ = TcpStream::connect(target.address);
     }
 
-    // A failure of the load or of any server makes the others fail too, so report all errors.
+    // When the load or one server fails, the others fail too, and any of the errors may be the cause. Report them all.
     let server_errors = [leader].into_iter().chain(followers).filter_map(|it| it.join().err());
     server_errors.fold(outcome, |result, error| match result {
         Ok(_) => Err(error.context("a server of the baseline")),

@@ -217,7 +217,7 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             std::thread::sleep(DELETION_TIME.max(DELETION_TIME_PER_PARTITION * partitions));
             rustix::fs::sync();
 
-            // As in `run`, a fault may cause errors, which the table shows. It must not cause a loss.
+            // As in `run`, requests may fail during a fault, and the table counts them. Lost records still fail the side.
             let may_have_errors = !scenario.faults.is_empty();
             result.is_verified &=
                 measured.is_clean() && (may_have_errors || measured.is_all_acknowledged());

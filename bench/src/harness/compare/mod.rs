@@ -196,7 +196,8 @@ impl Report {
         let lines: Vec<_> =
             figures.iter().filter_map(|figure| figure.judge(&sides, arguments.threshold)).collect();
 
-        // Of the default metrics, a closed loop has only throughput, and a stored run need not have those of readers.
+        // By default, an open loop must have p50, p99 and throughput, and a closed loop only throughput. The readers'
+        // metrics are optional, because older results lack them.
         let needed = match (arguments.by.len(), sides.is_open_loop) {
             (0, true) => 3,
             (0, false) => 1,
