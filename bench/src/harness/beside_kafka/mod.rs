@@ -122,7 +122,7 @@ struct SideResult {
     name: String,
     about: About,
     brokers: String,
-    /// Whether every record was verified and, unless the scenario has faults, acknowledged. This covers every round
+    /// Whether every record was verified and, unless the scenario limits disks, acknowledged. This covers every round
     /// including the warm-up.
     is_verified: bool,
     rounds: Vec<Round>,
@@ -217,8 +217,9 @@ pub fn run(arguments: &Arguments) -> Result<bool> {
             std::thread::sleep(DELETION_TIME.max(DELETION_TIME_PER_PARTITION * partitions));
             rustix::fs::sync();
 
-            // As in `run`, requests may fail during a fault, and the table counts them. Lost records still fail the side.
-            let may_have_errors = !scenario.faults.is_empty();
+            // A broker with a limited disk may fall so far behind that requests time out, and the table counts them.
+            // Lost records still fail the side.
+            let may_have_errors = scenario.limits_disks();
             result.is_verified &=
                 measured.is_clean() && (may_have_errors || measured.is_all_acknowledged());
             if round > 0 {
@@ -381,7 +382,7 @@ impl Report {
         };
         let nanos: fn(f64) -> String = |value| show(value as u64);
         add("acknowledged per second", |round| Some(round.per_second), thousands);
-        if !self.scenario.faults.is_empty() {
+        if self.scenario.limits_disks() {
             add("records with an error", |round| Some(round.failed as f64), thousands);
         }
         add(&format!("{} p50", self.time_name()), |round| Some(round.p50_ns as f64), nanos);
