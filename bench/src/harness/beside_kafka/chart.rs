@@ -52,6 +52,9 @@ const SIDE_SHIFT: f64 = 2.5;
 /// The range drawn for a bar is clipped at this multiple of the longest bar's length, so that one outlier round does
 /// not shrink all bars.
 const RANGE_FACTOR_MAX: f64 = 1.3;
+/// A bar that is more than this many times as long as the shortest one is cut off, so that an overloaded broker does not
+/// shrink all other bars to nothing.
+const BAR_FACTOR_MAX: f64 = 100.0;
 
 /// Maximum characters per line in the notes.
 const NOTE_LENGTH_MAX: usize = 130;
@@ -78,11 +81,13 @@ text { font-family: system-ui, 'Segoe UI', Helvetica, Arial, sans-serif; font-si
 .line.unflushed { stroke-dasharray: 4 3; }
 .grid { stroke: #818b98; stroke-opacity: 0.25; }
 .range { stroke: #1f2328; }
+.cut { stroke: #ffffff; stroke-width: 3; }
 @media (prefers-color-scheme: dark) {
   text { fill: #f0f6fc; }
   .back { fill: #0d1117; stroke: #3d444d; }
   .soft { fill: #a6adb7; }
   .range { stroke: #f0f6fc; }
+  .cut { stroke: #0d1117; }
 }
 ";
 
@@ -360,7 +365,11 @@ impl Picture {
         let best = medians.iter().copied().reduce(better);
 
         let highest = rounds.iter().flatten().copied().fold(f64::MIN_POSITIVE, f64::max);
-        let longest_bar = medians.iter().copied().fold(f64::MIN_POSITIVE, f64::max);
+        let shortest_bar =
+            medians.iter().copied().filter(|bar| *bar > 0.0).fold(f64::MAX, f64::min);
+        let whole_bars =
+            medians.iter().copied().filter(|bar| *bar <= BAR_FACTOR_MAX * shortest_bar);
+        let longest_bar = whole_bars.fold(f64::MIN_POSITIVE, f64::max);
         let edge = highest.min(RANGE_FACTOR_MAX * longest_bar);
         let length = |value: f64| value.min(edge) / edge * (column.width - VALUE_WIDTH);
 
@@ -376,6 +385,9 @@ impl Picture {
                 self.body,
                 r#"<rect x="{left}" y="{top}" width="{bar:.1}" height="12" class="{class}"/><path d="M{from:.1} {middle}H{to:.1}" class="range"/>"#
             );
+            if median > edge {
+                self.add_path(&format!("M{:.1} {}l-5 16", left + bar - 7.0, top - 2), "cut");
+            }
             let weight = if marks_best && Some(median) == best { "best" } else { "value" };
             self.add_text(to + 4.0, y, weight, &(figure.show)(median));
         }
@@ -520,6 +532,24 @@ mod tests {
 
         let baseline = |text: &str| coordinate(&picture, 'y', text);
         assert_eq!(baseline(">7 MB/s<"), baseline(">Kafka (default, no fsync)<"));
+    }
+
+    #[test]
+    fn bar_that_would_dwarf_the_others_is_cut_off_and_keeps_its_value() {
+        let picture = |last_rate: f64| {
+            let mut report = report(0);
+            report.scenario.records.bytes = 1;
+            for (side, rate) in report.sides.iter_mut().zip([1e6, 2e6, 3e6, last_rate]) {
+                side.rounds.iter_mut().for_each(|round| round.per_second = rate);
+            }
+            Picture::of(&[report]).body
+        };
+        assert!(!picture(99e6).contains(r#"class="cut""#));
+
+        let cut = picture(900e6);
+        assert_eq!(cut.matches(r#"class="cut""#).count(), 1);
+        assert!(cut.contains(">900 MB/s<"));
+        assert!(cut.contains(r#"width="60.0" height="12" class="native""#), "{cut}");
     }
 
     #[test]
