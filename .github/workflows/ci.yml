@@ -21,7 +21,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --ulimit memlock=-1 --shm-size 2g --volume /mnt/tmp:/tmp
     steps:
       - uses: actions/checkout@v5
@@ -43,7 +43,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --ulimit memlock=-1 --tmpfs /run --volume /mnt/tmp:/tmp
     steps:
       - uses: actions/checkout@v5

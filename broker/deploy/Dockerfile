@@ -1,5 +1,5 @@
 # From the root of the repository: docker build --file broker/deploy/Dockerfile --tag corelog:0.6.0 .
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/source/target \

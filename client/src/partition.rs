@@ -58,14 +58,13 @@ pub fn murmur2(bytes: &[u8]) -> i32 {
     const M: u32 = 0x5bd1_e995;
     // Kafka's seed. Kafka uses an i32 for the length; keys beyond 2 GiB do not exist in either system.
     let mut h: u32 = 0x9747_b28c ^ (bytes.len() as u32);
-    let mut words = bytes.chunks_exact(4);
-    for word in &mut words {
-        let mut k = word.iter().rev().fold(0u32, |k, &byte| k << 8 | u32::from(byte));
+    let (words, rest) = bytes.as_chunks();
+    for word in words {
+        let mut k = u32::from_le_bytes(*word);
         k = k.wrapping_mul(M);
         k ^= k >> 24;
         h = h.wrapping_mul(M) ^ k.wrapping_mul(M);
     }
-    let rest = words.remainder();
     if !rest.is_empty() {
         h ^= rest.iter().rev().fold(0u32, |k, &byte| k << 8 | u32::from(byte));
         h = h.wrapping_mul(M);

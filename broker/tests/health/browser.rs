@@ -18,7 +18,7 @@ pub const LEFT: char = '\u{e012}';
 
 /// The accessibility checker's script, which is fetched once.
 static AXE_CORE: LazyLock<String> = LazyLock::new(|| {
-    const PACKAGE: &str = "axe-core@4.14.1";
+    const PACKAGE: &str = "axe-core@4.14.2";
     let folder = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE);
     let script = folder.join("node_modules/axe-core/axe.min.js");
     if !script.exists() {

@@ -191,7 +191,7 @@ fn start_fails_with_unusable_directories_and_signals_stop_gracefully() {
     // Format 3 is the last one with a different batch format.
     for format in [3, good[8] + 1] {
         let mut other = good.clone();
-        for block in other.chunks_exact_mut(4096) {
+        for block in other.as_chunks_mut::<4096>().0 {
             block[8] = format;
             block[12..16].fill(0);
             let crc = crc32c::crc32c(block);

@@ -122,7 +122,7 @@ pub(crate) use row;
 /// As in `format!`, a `>` aligns to the right: `["TOPIC", ">PARTITIONS"]`.
 pub fn table(columns: &[impl AsRef<str>], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table.set_header(columns.iter().map(|heading| heading.as_ref().trim_start_matches('>')));
     for row in rows {
         table.add_row(row.iter().map(|text| shown(text)));

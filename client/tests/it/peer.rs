@@ -114,7 +114,7 @@ impl Peer {
                 let produce = Produce::decode(control).unwrap();
                 let batch = BatchView::parse(payload).unwrap();
                 let cut = |left: u64| left.checked_sub(1);
-                if self.cuts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, cut).is_ok() {
+                if self.cuts.try_update(Ordering::Relaxed, Ordering::Relaxed, cut).is_ok() {
                     return None;
                 }
                 let mut logs = self.logs.lock().unwrap();

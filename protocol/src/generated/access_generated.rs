@@ -2,120 +2,128 @@
 // @generated
 extern crate alloc;
 
-
 pub enum AccessRuleOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessRule<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessRule<'a> {
-  type Inner = AccessRule<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessRule<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessRule<'a> {
-  pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 4;
-  pub const VT_KIND: ::flatbuffers::VOffsetT = 6;
-  pub const VT_PATTERN_TYPE: ::flatbuffers::VOffsetT = 8;
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 10;
-  pub const VT_OPERATION: ::flatbuffers::VOffsetT = 12;
-  pub const VT_PERMISSION: ::flatbuffers::VOffsetT = 14;
-  pub const VT_HOST: ::flatbuffers::VOffsetT = 16;
+    pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 4;
+    pub const VT_KIND: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PATTERN_TYPE: ::flatbuffers::VOffsetT = 8;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 10;
+    pub const VT_OPERATION: ::flatbuffers::VOffsetT = 12;
+    pub const VT_PERMISSION: ::flatbuffers::VOffsetT = 14;
+    pub const VT_HOST: ::flatbuffers::VOffsetT = 16;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessRule { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessRuleArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessRule<'bldr>> {
-    let mut builder = AccessRuleBuilder::new(_fbb);
-    if let Some(x) = args.host { builder.add_host(x); }
-    if let Some(x) = args.name { builder.add_name(x); }
-    if let Some(x) = args.principal { builder.add_principal(x); }
-    builder.add_permission(args.permission);
-    builder.add_operation(args.operation);
-    builder.add_pattern_type(args.pattern_type);
-    builder.add_kind(args.kind);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessRule { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessRuleArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessRule<'bldr>> {
+        let mut builder = AccessRuleBuilder::new(_fbb);
+        if let Some(x) = args.host { builder.add_host(x); }
+        if let Some(x) = args.name { builder.add_name(x); }
+        if let Some(x) = args.principal { builder.add_principal(x); }
+        builder.add_permission(args.permission);
+        builder.add_operation(args.operation);
+        builder.add_pattern_type(args.pattern_type);
+        builder.add_kind(args.kind);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn principal(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessRule::VT_PRINCIPAL, None)}
-  }
-  #[inline]
-  pub fn kind(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessRule::VT_KIND, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn pattern_type(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessRule::VT_PATTERN_TYPE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessRule::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn operation(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessRule::VT_OPERATION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn permission(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessRule::VT_PERMISSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn host(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessRule::VT_HOST, None)}
-  }
+    #[inline]
+    pub fn principal(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessRule::VT_PRINCIPAL, None)}
+    }
+
+    #[inline]
+    pub fn kind(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessRule::VT_KIND, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn pattern_type(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessRule::VT_PATTERN_TYPE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessRule::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn operation(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessRule::VT_OPERATION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn permission(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessRule::VT_PERMISSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn host(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessRule::VT_HOST, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessRule<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
-     .visit_field::<u8>("kind", Self::VT_KIND, false)?
-     .visit_field::<u8>("pattern_type", Self::VT_PATTERN_TYPE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u8>("operation", Self::VT_OPERATION, false)?
-     .visit_field::<u8>("permission", Self::VT_PERMISSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("host", Self::VT_HOST, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
+            .visit_field::<u8>("kind", Self::VT_KIND, false)?
+            .visit_field::<u8>("pattern_type", Self::VT_PATTERN_TYPE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<u8>("operation", Self::VT_OPERATION, false)?
+            .visit_field::<u8>("permission", Self::VT_PERMISSION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("host", Self::VT_HOST, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessRuleArgs<'a> {
     pub principal: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub kind: u8,
@@ -125,288 +133,316 @@ pub struct AccessRuleArgs<'a> {
     pub permission: u8,
     pub host: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for AccessRuleArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessRuleArgs {
-      principal: None,
-      kind: 0,
-      pattern_type: 0,
-      name: None,
-      operation: 0,
-      permission: 0,
-      host: None,
+    #[inline]
+    fn default() -> Self {
+        AccessRuleArgs {
+            principal: None,
+            kind: 0,
+            pattern_type: 0,
+            name: None,
+            operation: 0,
+            permission: 0,
+            host: None,
+        }
     }
-  }
 }
 
 pub struct AccessRuleBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessRuleBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessRule::VT_PRINCIPAL, principal);
-  }
-  #[inline]
-  pub fn add_kind(&mut self, kind: u8) {
-    self.fbb_.push_slot::<u8>(AccessRule::VT_KIND, kind, 0);
-  }
-  #[inline]
-  pub fn add_pattern_type(&mut self, pattern_type: u8) {
-    self.fbb_.push_slot::<u8>(AccessRule::VT_PATTERN_TYPE, pattern_type, 0);
-  }
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessRule::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_operation(&mut self, operation: u8) {
-    self.fbb_.push_slot::<u8>(AccessRule::VT_OPERATION, operation, 0);
-  }
-  #[inline]
-  pub fn add_permission(&mut self, permission: u8) {
-    self.fbb_.push_slot::<u8>(AccessRule::VT_PERMISSION, permission, 0);
-  }
-  #[inline]
-  pub fn add_host(&mut self, host: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessRule::VT_HOST, host);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessRuleBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessRuleBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessRule::VT_PRINCIPAL, principal);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessRule<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_kind(&mut self, kind: u8) {
+        self.fbb_.push_slot::<u8>(AccessRule::VT_KIND, kind, 0);
+    }
+
+    #[inline]
+    pub fn add_pattern_type(&mut self, pattern_type: u8) {
+        self.fbb_.push_slot::<u8>(AccessRule::VT_PATTERN_TYPE, pattern_type, 0);
+    }
+
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessRule::VT_NAME, name);
+    }
+
+    #[inline]
+    pub fn add_operation(&mut self, operation: u8) {
+        self.fbb_.push_slot::<u8>(AccessRule::VT_OPERATION, operation, 0);
+    }
+
+    #[inline]
+    pub fn add_permission(&mut self, permission: u8) {
+        self.fbb_.push_slot::<u8>(AccessRule::VT_PERMISSION, permission, 0);
+    }
+
+    #[inline]
+    pub fn add_host(&mut self, host: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessRule::VT_HOST, host);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessRuleBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessRuleBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessRule<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessRule<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessRule");
-      ds.field("principal", &self.principal());
-      ds.field("kind", &self.kind());
-      ds.field("pattern_type", &self.pattern_type());
-      ds.field("name", &self.name());
-      ds.field("operation", &self.operation());
-      ds.field("permission", &self.permission());
-      ds.field("host", &self.host());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessRule");
+        ds.field("principal", &self.principal());
+        ds.field("kind", &self.kind());
+        ds.field("pattern_type", &self.pattern_type());
+        ds.field("name", &self.name());
+        ds.field("operation", &self.operation());
+        ds.field("permission", &self.permission());
+        ds.field("host", &self.host());
+        ds.finish()
+    }
 }
-pub enum AccessMembershipOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessMembershipOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessMembership<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessMembership<'a> {
-  type Inner = AccessMembership<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessMembership<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessMembership<'a> {
-  pub const VT_ROLE: ::flatbuffers::VOffsetT = 4;
-  pub const VT_MEMBER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ROLE: ::flatbuffers::VOffsetT = 4;
+    pub const VT_MEMBER: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessMembership { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessMembershipArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessMembership<'bldr>> {
-    let mut builder = AccessMembershipBuilder::new(_fbb);
-    if let Some(x) = args.member { builder.add_member(x); }
-    if let Some(x) = args.role { builder.add_role(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessMembership { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessMembershipArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessMembership<'bldr>> {
+        let mut builder = AccessMembershipBuilder::new(_fbb);
+        if let Some(x) = args.member { builder.add_member(x); }
+        if let Some(x) = args.role { builder.add_role(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn role(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessMembership::VT_ROLE, None)}
-  }
-  #[inline]
-  pub fn member(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessMembership::VT_MEMBER, None)}
-  }
+    #[inline]
+    pub fn role(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessMembership::VT_ROLE, None)}
+    }
+
+    #[inline]
+    pub fn member(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessMembership::VT_MEMBER, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessMembership<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("role", Self::VT_ROLE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("role", Self::VT_ROLE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessMembershipArgs<'a> {
     pub role: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub member: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for AccessMembershipArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessMembershipArgs {
-      role: None,
-      member: None,
+    #[inline]
+    fn default() -> Self {
+        AccessMembershipArgs {
+            role: None,
+            member: None,
+        }
     }
-  }
 }
 
 pub struct AccessMembershipBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessMembershipBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_role(&mut self, role: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessMembership::VT_ROLE, role);
-  }
-  #[inline]
-  pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessMembership::VT_MEMBER, member);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessMembershipBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessMembershipBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_role(&mut self, role: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessMembership::VT_ROLE, role);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessMembership<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessMembership::VT_MEMBER, member);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessMembershipBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessMembershipBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessMembership<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessMembership<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessMembership");
-      ds.field("role", &self.role());
-      ds.field("member", &self.member());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessMembership");
+        ds.field("role", &self.role());
+        ds.field("member", &self.member());
+        ds.finish()
+    }
 }
-pub enum AccessVerifierOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessVerifierOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessVerifier<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessVerifier<'a> {
-  type Inner = AccessVerifier<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessVerifier<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessVerifier<'a> {
-  pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ITERATIONS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_SALT: ::flatbuffers::VOffsetT = 8;
-  pub const VT_STORED_KEY: ::flatbuffers::VOffsetT = 10;
-  pub const VT_SERVER_KEY: ::flatbuffers::VOffsetT = 12;
+    pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ITERATIONS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SALT: ::flatbuffers::VOffsetT = 8;
+    pub const VT_STORED_KEY: ::flatbuffers::VOffsetT = 10;
+    pub const VT_SERVER_KEY: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessVerifier { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessVerifierArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessVerifier<'bldr>> {
-    let mut builder = AccessVerifierBuilder::new(_fbb);
-    if let Some(x) = args.server_key { builder.add_server_key(x); }
-    if let Some(x) = args.stored_key { builder.add_stored_key(x); }
-    if let Some(x) = args.salt { builder.add_salt(x); }
-    builder.add_iterations(args.iterations);
-    builder.add_mechanism(args.mechanism);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessVerifier { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessVerifierArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessVerifier<'bldr>> {
+        let mut builder = AccessVerifierBuilder::new(_fbb);
+        if let Some(x) = args.server_key { builder.add_server_key(x); }
+        if let Some(x) = args.stored_key { builder.add_stored_key(x); }
+        if let Some(x) = args.salt { builder.add_salt(x); }
+        builder.add_iterations(args.iterations);
+        builder.add_mechanism(args.mechanism);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn mechanism(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessVerifier::VT_MECHANISM, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn iterations(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(AccessVerifier::VT_ITERATIONS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn salt(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AccessVerifier::VT_SALT, None)}
-  }
-  #[inline]
-  pub fn stored_key(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AccessVerifier::VT_STORED_KEY, None)}
-  }
-  #[inline]
-  pub fn server_key(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AccessVerifier::VT_SERVER_KEY, None)}
-  }
+    #[inline]
+    pub fn mechanism(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessVerifier::VT_MECHANISM, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn iterations(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(AccessVerifier::VT_ITERATIONS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn salt(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AccessVerifier::VT_SALT, None)}
+    }
+
+    #[inline]
+    pub fn stored_key(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AccessVerifier::VT_STORED_KEY, None)}
+    }
+
+    #[inline]
+    pub fn server_key(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AccessVerifier::VT_SERVER_KEY, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessVerifier<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u8>("mechanism", Self::VT_MECHANISM, false)?
-     .visit_field::<u32>("iterations", Self::VT_ITERATIONS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("salt", Self::VT_SALT, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("stored_key", Self::VT_STORED_KEY, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("server_key", Self::VT_SERVER_KEY, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u8>("mechanism", Self::VT_MECHANISM, false)?
+            .visit_field::<u32>("iterations", Self::VT_ITERATIONS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("salt", Self::VT_SALT, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("stored_key", Self::VT_STORED_KEY, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("server_key", Self::VT_SERVER_KEY, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessVerifierArgs<'a> {
     pub mechanism: u8,
     pub iterations: u32,
@@ -414,436 +450,477 @@ pub struct AccessVerifierArgs<'a> {
     pub stored_key: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub server_key: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
+
 impl<'a> Default for AccessVerifierArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessVerifierArgs {
-      mechanism: 0,
-      iterations: 0,
-      salt: None,
-      stored_key: None,
-      server_key: None,
+    #[inline]
+    fn default() -> Self {
+        AccessVerifierArgs {
+            mechanism: 0,
+            iterations: 0,
+            salt: None,
+            stored_key: None,
+            server_key: None,
+        }
     }
-  }
 }
 
 pub struct AccessVerifierBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessVerifierBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_mechanism(&mut self, mechanism: u8) {
-    self.fbb_.push_slot::<u8>(AccessVerifier::VT_MECHANISM, mechanism, 0);
-  }
-  #[inline]
-  pub fn add_iterations(&mut self, iterations: u32) {
-    self.fbb_.push_slot::<u32>(AccessVerifier::VT_ITERATIONS, iterations, 0);
-  }
-  #[inline]
-  pub fn add_salt(&mut self, salt: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessVerifier::VT_SALT, salt);
-  }
-  #[inline]
-  pub fn add_stored_key(&mut self, stored_key: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessVerifier::VT_STORED_KEY, stored_key);
-  }
-  #[inline]
-  pub fn add_server_key(&mut self, server_key: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessVerifier::VT_SERVER_KEY, server_key);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessVerifierBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessVerifierBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_mechanism(&mut self, mechanism: u8) {
+        self.fbb_.push_slot::<u8>(AccessVerifier::VT_MECHANISM, mechanism, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessVerifier<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_iterations(&mut self, iterations: u32) {
+        self.fbb_.push_slot::<u32>(AccessVerifier::VT_ITERATIONS, iterations, 0);
+    }
+
+    #[inline]
+    pub fn add_salt(&mut self, salt: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessVerifier::VT_SALT, salt);
+    }
+
+    #[inline]
+    pub fn add_stored_key(&mut self, stored_key: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessVerifier::VT_STORED_KEY, stored_key);
+    }
+
+    #[inline]
+    pub fn add_server_key(&mut self, server_key: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessVerifier::VT_SERVER_KEY, server_key);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessVerifierBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessVerifierBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessVerifier<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessVerifier<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessVerifier");
-      ds.field("mechanism", &self.mechanism());
-      ds.field("iterations", &self.iterations());
-      ds.field("salt", &self.salt());
-      ds.field("stored_key", &self.stored_key());
-      ds.field("server_key", &self.server_key());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessVerifier");
+        ds.field("mechanism", &self.mechanism());
+        ds.field("iterations", &self.iterations());
+        ds.field("salt", &self.salt());
+        ds.field("stored_key", &self.stored_key());
+        ds.field("server_key", &self.server_key());
+        ds.finish()
+    }
 }
-pub enum AccessQuotaOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessQuotaOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessQuota<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessQuota<'a> {
-  type Inner = AccessQuota<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessQuota<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessQuota<'a> {
-  pub const VT_ENTITY: ::flatbuffers::VOffsetT = 4;
-  pub const VT_KIND: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LIMIT: ::flatbuffers::VOffsetT = 8;
+    pub const VT_ENTITY: ::flatbuffers::VOffsetT = 4;
+    pub const VT_KIND: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LIMIT: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessQuota { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessQuotaArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessQuota<'bldr>> {
-    let mut builder = AccessQuotaBuilder::new(_fbb);
-    builder.add_limit(args.limit);
-    if let Some(x) = args.entity { builder.add_entity(x); }
-    builder.add_kind(args.kind);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessQuota { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessQuotaArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessQuota<'bldr>> {
+        let mut builder = AccessQuotaBuilder::new(_fbb);
+        builder.add_limit(args.limit);
+        if let Some(x) = args.entity { builder.add_entity(x); }
+        builder.add_kind(args.kind);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn entity(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuota::VT_ENTITY, None)}
-  }
-  #[inline]
-  pub fn kind(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessQuota::VT_KIND, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn limit(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccessQuota::VT_LIMIT, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn entity(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuota::VT_ENTITY, None)}
+    }
+
+    #[inline]
+    pub fn kind(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessQuota::VT_KIND, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn limit(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccessQuota::VT_LIMIT, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessQuota<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("entity", Self::VT_ENTITY, false)?
-     .visit_field::<u8>("kind", Self::VT_KIND, false)?
-     .visit_field::<u64>("limit", Self::VT_LIMIT, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("entity", Self::VT_ENTITY, false)?
+            .visit_field::<u8>("kind", Self::VT_KIND, false)?
+            .visit_field::<u64>("limit", Self::VT_LIMIT, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessQuotaArgs<'a> {
     pub entity: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub kind: u8,
     pub limit: u64,
 }
+
 impl<'a> Default for AccessQuotaArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessQuotaArgs {
-      entity: None,
-      kind: 0,
-      limit: 0,
+    #[inline]
+    fn default() -> Self {
+        AccessQuotaArgs {
+            entity: None,
+            kind: 0,
+            limit: 0,
+        }
     }
-  }
 }
 
 pub struct AccessQuotaBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessQuotaBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_entity(&mut self, entity: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuota::VT_ENTITY, entity);
-  }
-  #[inline]
-  pub fn add_kind(&mut self, kind: u8) {
-    self.fbb_.push_slot::<u8>(AccessQuota::VT_KIND, kind, 0);
-  }
-  #[inline]
-  pub fn add_limit(&mut self, limit: u64) {
-    self.fbb_.push_slot::<u64>(AccessQuota::VT_LIMIT, limit, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessQuotaBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessQuotaBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_entity(&mut self, entity: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuota::VT_ENTITY, entity);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessQuota<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_kind(&mut self, kind: u8) {
+        self.fbb_.push_slot::<u8>(AccessQuota::VT_KIND, kind, 0);
+    }
+
+    #[inline]
+    pub fn add_limit(&mut self, limit: u64) {
+        self.fbb_.push_slot::<u64>(AccessQuota::VT_LIMIT, limit, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessQuotaBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessQuotaBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessQuota<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessQuota<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessQuota");
-      ds.field("entity", &self.entity());
-      ds.field("kind", &self.kind());
-      ds.field("limit", &self.limit());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessQuota");
+        ds.field("entity", &self.entity());
+        ds.field("kind", &self.kind());
+        ds.field("limit", &self.limit());
+        ds.finish()
+    }
 }
-pub enum AccessDiskUseOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessDiskUseOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessDiskUse<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessDiskUse<'a> {
-  type Inner = AccessDiskUse<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessDiskUse<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessDiskUse<'a> {
-  pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessDiskUse { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessDiskUseArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessDiskUse<'bldr>> {
-    let mut builder = AccessDiskUseBuilder::new(_fbb);
-    builder.add_bytes(args.bytes);
-    if let Some(x) = args.topics { builder.add_topics(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessDiskUse { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessDiskUseArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessDiskUse<'bldr>> {
+        let mut builder = AccessDiskUseBuilder::new(_fbb);
+        builder.add_bytes(args.bytes);
+        if let Some(x) = args.topics { builder.add_topics(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topics(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessDiskUse::VT_TOPICS, None)}
-  }
-  #[inline]
-  pub fn bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccessDiskUse::VT_BYTES, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn topics(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessDiskUse::VT_TOPICS, None)}
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccessDiskUse::VT_BYTES, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessDiskUse<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topics", Self::VT_TOPICS, false)?
-     .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topics", Self::VT_TOPICS, false)?
+            .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessDiskUseArgs<'a> {
     pub topics: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub bytes: u64,
 }
+
 impl<'a> Default for AccessDiskUseArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessDiskUseArgs {
-      topics: None,
-      bytes: 0,
+    #[inline]
+    fn default() -> Self {
+        AccessDiskUseArgs {
+            topics: None,
+            bytes: 0,
+        }
     }
-  }
 }
 
 pub struct AccessDiskUseBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessDiskUseBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDiskUse::VT_TOPICS, topics);
-  }
-  #[inline]
-  pub fn add_bytes(&mut self, bytes: u64) {
-    self.fbb_.push_slot::<u64>(AccessDiskUse::VT_BYTES, bytes, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDiskUseBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessDiskUseBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDiskUse::VT_TOPICS, topics);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessDiskUse<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_bytes(&mut self, bytes: u64) {
+        self.fbb_.push_slot::<u64>(AccessDiskUse::VT_BYTES, bytes, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDiskUseBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessDiskUseBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessDiskUse<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessDiskUse<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessDiskUse");
-      ds.field("topics", &self.topics());
-      ds.field("bytes", &self.bytes());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessDiskUse");
+        ds.field("topics", &self.topics());
+        ds.field("bytes", &self.bytes());
+        ds.finish()
+    }
 }
-pub enum AccessEditOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessEditOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessEdit<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessEdit<'a> {
-  type Inner = AccessEdit<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessEdit<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessEdit<'a> {
-  pub const VT_ACTION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_USER: ::flatbuffers::VOffsetT = 6;
-  pub const VT_VERIFIERS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_KEEP_PREVIOUS_MS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 12;
-  pub const VT_RULE: ::flatbuffers::VOffsetT = 14;
-  pub const VT_MEMBERSHIP: ::flatbuffers::VOffsetT = 16;
-  pub const VT_QUOTA: ::flatbuffers::VOffsetT = 18;
+    pub const VT_ACTION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_USER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_VERIFIERS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_KEEP_PREVIOUS_MS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 12;
+    pub const VT_RULE: ::flatbuffers::VOffsetT = 14;
+    pub const VT_MEMBERSHIP: ::flatbuffers::VOffsetT = 16;
+    pub const VT_QUOTA: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessEdit { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessEditArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessEdit<'bldr>> {
-    let mut builder = AccessEditBuilder::new(_fbb);
-    builder.add_keep_previous_ms(args.keep_previous_ms);
-    if let Some(x) = args.quota { builder.add_quota(x); }
-    if let Some(x) = args.membership { builder.add_membership(x); }
-    if let Some(x) = args.rule { builder.add_rule(x); }
-    if let Some(x) = args.verifiers { builder.add_verifiers(x); }
-    if let Some(x) = args.user { builder.add_user(x); }
-    builder.add_mechanism(args.mechanism);
-    builder.add_action(args.action);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessEdit { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessEditArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessEdit<'bldr>> {
+        let mut builder = AccessEditBuilder::new(_fbb);
+        builder.add_keep_previous_ms(args.keep_previous_ms);
+        if let Some(x) = args.quota { builder.add_quota(x); }
+        if let Some(x) = args.membership { builder.add_membership(x); }
+        if let Some(x) = args.rule { builder.add_rule(x); }
+        if let Some(x) = args.verifiers { builder.add_verifiers(x); }
+        if let Some(x) = args.user { builder.add_user(x); }
+        builder.add_mechanism(args.mechanism);
+        builder.add_action(args.action);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn action(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessEdit::VT_ACTION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn user(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessEdit::VT_USER, None)}
-  }
-  #[inline]
-  pub fn verifiers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessVerifier<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessVerifier>>>>(AccessEdit::VT_VERIFIERS, None)}
-  }
-  #[inline]
-  pub fn keep_previous_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccessEdit::VT_KEEP_PREVIOUS_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn mechanism(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessEdit::VT_MECHANISM, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn rule(&self) -> Option<AccessRule<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessRule>>(AccessEdit::VT_RULE, None)}
-  }
-  #[inline]
-  pub fn membership(&self) -> Option<AccessMembership<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessMembership>>(AccessEdit::VT_MEMBERSHIP, None)}
-  }
-  #[inline]
-  pub fn quota(&self) -> Option<AccessQuota<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessQuota>>(AccessEdit::VT_QUOTA, None)}
-  }
+    #[inline]
+    pub fn action(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessEdit::VT_ACTION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn user(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessEdit::VT_USER, None)}
+    }
+
+    #[inline]
+    pub fn verifiers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessVerifier<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessVerifier>>>>(AccessEdit::VT_VERIFIERS, None)}
+    }
+
+    #[inline]
+    pub fn keep_previous_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccessEdit::VT_KEEP_PREVIOUS_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn mechanism(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessEdit::VT_MECHANISM, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn rule(&self) -> Option<AccessRule<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessRule>>(AccessEdit::VT_RULE, None)}
+    }
+
+    #[inline]
+    pub fn membership(&self) -> Option<AccessMembership<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessMembership>>(AccessEdit::VT_MEMBERSHIP, None)}
+    }
+
+    #[inline]
+    pub fn quota(&self) -> Option<AccessQuota<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessQuota>>(AccessEdit::VT_QUOTA, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessEdit<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u8>("action", Self::VT_ACTION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("user", Self::VT_USER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessVerifier>>>>("verifiers", Self::VT_VERIFIERS, false)?
-     .visit_field::<u64>("keep_previous_ms", Self::VT_KEEP_PREVIOUS_MS, false)?
-     .visit_field::<u8>("mechanism", Self::VT_MECHANISM, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<AccessRule>>("rule", Self::VT_RULE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<AccessMembership>>("membership", Self::VT_MEMBERSHIP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<AccessQuota>>("quota", Self::VT_QUOTA, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u8>("action", Self::VT_ACTION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("user", Self::VT_USER, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessVerifier>>>>("verifiers", Self::VT_VERIFIERS, false)?
+            .visit_field::<u64>("keep_previous_ms", Self::VT_KEEP_PREVIOUS_MS, false)?
+            .visit_field::<u8>("mechanism", Self::VT_MECHANISM, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<AccessRule>>("rule", Self::VT_RULE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<AccessMembership>>("membership", Self::VT_MEMBERSHIP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<AccessQuota>>("quota", Self::VT_QUOTA, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessEditArgs<'a> {
     pub action: u8,
     pub user: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -854,373 +931,408 @@ pub struct AccessEditArgs<'a> {
     pub membership: Option<::flatbuffers::WIPOffset<AccessMembership<'a>>>,
     pub quota: Option<::flatbuffers::WIPOffset<AccessQuota<'a>>>,
 }
+
 impl<'a> Default for AccessEditArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessEditArgs {
-      action: 0,
-      user: None,
-      verifiers: None,
-      keep_previous_ms: 0,
-      mechanism: 0,
-      rule: None,
-      membership: None,
-      quota: None,
+    #[inline]
+    fn default() -> Self {
+        AccessEditArgs {
+            action: 0,
+            user: None,
+            verifiers: None,
+            keep_previous_ms: 0,
+            mechanism: 0,
+            rule: None,
+            membership: None,
+            quota: None,
+        }
     }
-  }
 }
 
 pub struct AccessEditBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessEditBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_action(&mut self, action: u8) {
-    self.fbb_.push_slot::<u8>(AccessEdit::VT_ACTION, action, 0);
-  }
-  #[inline]
-  pub fn add_user(&mut self, user: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessEdit::VT_USER, user);
-  }
-  #[inline]
-  pub fn add_verifiers(&mut self, verifiers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessVerifier<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessEdit::VT_VERIFIERS, verifiers);
-  }
-  #[inline]
-  pub fn add_keep_previous_ms(&mut self, keep_previous_ms: u64) {
-    self.fbb_.push_slot::<u64>(AccessEdit::VT_KEEP_PREVIOUS_MS, keep_previous_ms, 0);
-  }
-  #[inline]
-  pub fn add_mechanism(&mut self, mechanism: u8) {
-    self.fbb_.push_slot::<u8>(AccessEdit::VT_MECHANISM, mechanism, 0);
-  }
-  #[inline]
-  pub fn add_rule(&mut self, rule: ::flatbuffers::WIPOffset<AccessRule<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessRule>>(AccessEdit::VT_RULE, rule);
-  }
-  #[inline]
-  pub fn add_membership(&mut self, membership: ::flatbuffers::WIPOffset<AccessMembership<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessMembership>>(AccessEdit::VT_MEMBERSHIP, membership);
-  }
-  #[inline]
-  pub fn add_quota(&mut self, quota: ::flatbuffers::WIPOffset<AccessQuota<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessQuota>>(AccessEdit::VT_QUOTA, quota);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessEditBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessEditBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_action(&mut self, action: u8) {
+        self.fbb_.push_slot::<u8>(AccessEdit::VT_ACTION, action, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessEdit<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_user(&mut self, user: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessEdit::VT_USER, user);
+    }
+
+    #[inline]
+    pub fn add_verifiers(&mut self, verifiers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessVerifier<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessEdit::VT_VERIFIERS, verifiers);
+    }
+
+    #[inline]
+    pub fn add_keep_previous_ms(&mut self, keep_previous_ms: u64) {
+        self.fbb_.push_slot::<u64>(AccessEdit::VT_KEEP_PREVIOUS_MS, keep_previous_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_mechanism(&mut self, mechanism: u8) {
+        self.fbb_.push_slot::<u8>(AccessEdit::VT_MECHANISM, mechanism, 0);
+    }
+
+    #[inline]
+    pub fn add_rule(&mut self, rule: ::flatbuffers::WIPOffset<AccessRule<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessRule>>(AccessEdit::VT_RULE, rule);
+    }
+
+    #[inline]
+    pub fn add_membership(&mut self, membership: ::flatbuffers::WIPOffset<AccessMembership<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessMembership>>(AccessEdit::VT_MEMBERSHIP, membership);
+    }
+
+    #[inline]
+    pub fn add_quota(&mut self, quota: ::flatbuffers::WIPOffset<AccessQuota<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessQuota>>(AccessEdit::VT_QUOTA, quota);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessEditBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessEditBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessEdit<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessEdit<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessEdit");
-      ds.field("action", &self.action());
-      ds.field("user", &self.user());
-      ds.field("verifiers", &self.verifiers());
-      ds.field("keep_previous_ms", &self.keep_previous_ms());
-      ds.field("mechanism", &self.mechanism());
-      ds.field("rule", &self.rule());
-      ds.field("membership", &self.membership());
-      ds.field("quota", &self.quota());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessEdit");
+        ds.field("action", &self.action());
+        ds.field("user", &self.user());
+        ds.field("verifiers", &self.verifiers());
+        ds.field("keep_previous_ms", &self.keep_previous_ms());
+        ds.field("mechanism", &self.mechanism());
+        ds.field("rule", &self.rule());
+        ds.field("membership", &self.membership());
+        ds.field("quota", &self.quota());
+        ds.finish()
+    }
 }
-pub enum AccessChangeOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessChangeOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessChange<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessChange<'a> {
-  type Inner = AccessChange<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessChange<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessChange<'a> {
-  pub const VT_EDITS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_EDITS: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessChange { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessChangeArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessChange<'bldr>> {
-    let mut builder = AccessChangeBuilder::new(_fbb);
-    if let Some(x) = args.edits { builder.add_edits(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessChange { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessChangeArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessChange<'bldr>> {
+        let mut builder = AccessChangeBuilder::new(_fbb);
+        if let Some(x) = args.edits { builder.add_edits(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn edits(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessEdit<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessEdit>>>>(AccessChange::VT_EDITS, None)}
-  }
+    #[inline]
+    pub fn edits(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessEdit<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessEdit>>>>(AccessChange::VT_EDITS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessChange<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessEdit>>>>("edits", Self::VT_EDITS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessEdit>>>>("edits", Self::VT_EDITS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessChangeArgs<'a> {
     pub edits: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessEdit<'a>>>>>,
 }
+
 impl<'a> Default for AccessChangeArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessChangeArgs {
-      edits: None,
+    #[inline]
+    fn default() -> Self {
+        AccessChangeArgs {
+            edits: None,
+        }
     }
-  }
 }
 
 pub struct AccessChangeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessChangeBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_edits(&mut self, edits: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessEdit<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessChange::VT_EDITS, edits);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessChangeBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessChangeBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_edits(&mut self, edits: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessEdit<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessChange::VT_EDITS, edits);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessChange<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessChangeBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessChangeBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessChange<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessChange<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessChange");
-      ds.field("edits", &self.edits());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessChange");
+        ds.field("edits", &self.edits());
+        ds.finish()
+    }
 }
-pub enum AccessChangeReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessChangeReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessChangeReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessChangeReply<'a> {
-  type Inner = AccessChangeReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessChangeReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessChangeReply<'a> {
-  pub const VT_BROKERS_BEHIND: ::flatbuffers::VOffsetT = 4;
+    pub const VT_BROKERS_BEHIND: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessChangeReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessChangeReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessChangeReply<'bldr>> {
-    let mut builder = AccessChangeReplyBuilder::new(_fbb);
-    if let Some(x) = args.brokers_behind { builder.add_brokers_behind(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessChangeReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessChangeReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessChangeReply<'bldr>> {
+        let mut builder = AccessChangeReplyBuilder::new(_fbb);
+        if let Some(x) = args.brokers_behind { builder.add_brokers_behind(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn brokers_behind(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(AccessChangeReply::VT_BROKERS_BEHIND, None)}
-  }
+    #[inline]
+    pub fn brokers_behind(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(AccessChangeReply::VT_BROKERS_BEHIND, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessChangeReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("brokers_behind", Self::VT_BROKERS_BEHIND, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("brokers_behind", Self::VT_BROKERS_BEHIND, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessChangeReplyArgs<'a> {
     pub brokers_behind: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
 }
+
 impl<'a> Default for AccessChangeReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessChangeReplyArgs {
-      brokers_behind: None,
+    #[inline]
+    fn default() -> Self {
+        AccessChangeReplyArgs {
+            brokers_behind: None,
+        }
     }
-  }
 }
 
 pub struct AccessChangeReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessChangeReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_brokers_behind(&mut self, brokers_behind: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessChangeReply::VT_BROKERS_BEHIND, brokers_behind);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessChangeReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessChangeReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_brokers_behind(&mut self, brokers_behind: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessChangeReply::VT_BROKERS_BEHIND, brokers_behind);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessChangeReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessChangeReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessChangeReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessChangeReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessChangeReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessChangeReply");
-      ds.field("brokers_behind", &self.brokers_behind());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessChangeReply");
+        ds.field("brokers_behind", &self.brokers_behind());
+        ds.finish()
+    }
 }
-pub enum AccessQuestionOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessQuestionOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessQuestion<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessQuestion<'a> {
-  type Inner = AccessQuestion<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessQuestion<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessQuestion<'a> {
-  pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 4;
-  pub const VT_HOST: ::flatbuffers::VOffsetT = 6;
-  pub const VT_OPERATION: ::flatbuffers::VOffsetT = 8;
-  pub const VT_KIND: ::flatbuffers::VOffsetT = 10;
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 12;
+    pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 4;
+    pub const VT_HOST: ::flatbuffers::VOffsetT = 6;
+    pub const VT_OPERATION: ::flatbuffers::VOffsetT = 8;
+    pub const VT_KIND: ::flatbuffers::VOffsetT = 10;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessQuestion { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessQuestionArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessQuestion<'bldr>> {
-    let mut builder = AccessQuestionBuilder::new(_fbb);
-    if let Some(x) = args.name { builder.add_name(x); }
-    if let Some(x) = args.host { builder.add_host(x); }
-    if let Some(x) = args.principal { builder.add_principal(x); }
-    builder.add_kind(args.kind);
-    builder.add_operation(args.operation);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessQuestion { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessQuestionArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessQuestion<'bldr>> {
+        let mut builder = AccessQuestionBuilder::new(_fbb);
+        if let Some(x) = args.name { builder.add_name(x); }
+        if let Some(x) = args.host { builder.add_host(x); }
+        if let Some(x) = args.principal { builder.add_principal(x); }
+        builder.add_kind(args.kind);
+        builder.add_operation(args.operation);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn principal(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuestion::VT_PRINCIPAL, None)}
-  }
-  #[inline]
-  pub fn host(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuestion::VT_HOST, None)}
-  }
-  #[inline]
-  pub fn operation(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessQuestion::VT_OPERATION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn kind(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessQuestion::VT_KIND, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuestion::VT_NAME, None)}
-  }
+    #[inline]
+    pub fn principal(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuestion::VT_PRINCIPAL, None)}
+    }
+
+    #[inline]
+    pub fn host(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuestion::VT_HOST, None)}
+    }
+
+    #[inline]
+    pub fn operation(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessQuestion::VT_OPERATION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn kind(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessQuestion::VT_KIND, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessQuestion::VT_NAME, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessQuestion<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("host", Self::VT_HOST, false)?
-     .visit_field::<u8>("operation", Self::VT_OPERATION, false)?
-     .visit_field::<u8>("kind", Self::VT_KIND, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("host", Self::VT_HOST, false)?
+            .visit_field::<u8>("operation", Self::VT_OPERATION, false)?
+            .visit_field::<u8>("kind", Self::VT_KIND, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessQuestionArgs<'a> {
     pub principal: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub host: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -1228,163 +1340,179 @@ pub struct AccessQuestionArgs<'a> {
     pub kind: u8,
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for AccessQuestionArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessQuestionArgs {
-      principal: None,
-      host: None,
-      operation: 0,
-      kind: 0,
-      name: None,
+    #[inline]
+    fn default() -> Self {
+        AccessQuestionArgs {
+            principal: None,
+            host: None,
+            operation: 0,
+            kind: 0,
+            name: None,
+        }
     }
-  }
 }
 
 pub struct AccessQuestionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessQuestionBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuestion::VT_PRINCIPAL, principal);
-  }
-  #[inline]
-  pub fn add_host(&mut self, host: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuestion::VT_HOST, host);
-  }
-  #[inline]
-  pub fn add_operation(&mut self, operation: u8) {
-    self.fbb_.push_slot::<u8>(AccessQuestion::VT_OPERATION, operation, 0);
-  }
-  #[inline]
-  pub fn add_kind(&mut self, kind: u8) {
-    self.fbb_.push_slot::<u8>(AccessQuestion::VT_KIND, kind, 0);
-  }
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuestion::VT_NAME, name);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessQuestionBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessQuestionBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuestion::VT_PRINCIPAL, principal);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessQuestion<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_host(&mut self, host: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuestion::VT_HOST, host);
+    }
+
+    #[inline]
+    pub fn add_operation(&mut self, operation: u8) {
+        self.fbb_.push_slot::<u8>(AccessQuestion::VT_OPERATION, operation, 0);
+    }
+
+    #[inline]
+    pub fn add_kind(&mut self, kind: u8) {
+        self.fbb_.push_slot::<u8>(AccessQuestion::VT_KIND, kind, 0);
+    }
+
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessQuestion::VT_NAME, name);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessQuestionBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessQuestionBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessQuestion<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessQuestion<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessQuestion");
-      ds.field("principal", &self.principal());
-      ds.field("host", &self.host());
-      ds.field("operation", &self.operation());
-      ds.field("kind", &self.kind());
-      ds.field("name", &self.name());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessQuestion");
+        ds.field("principal", &self.principal());
+        ds.field("host", &self.host());
+        ds.field("operation", &self.operation());
+        ds.field("kind", &self.kind());
+        ds.field("name", &self.name());
+        ds.finish()
+    }
 }
-pub enum AccessDescribeOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessDescribeOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessDescribe<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessDescribe<'a> {
-  type Inner = AccessDescribe<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessDescribe<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessDescribe<'a> {
-  pub const VT_SUBJECT: ::flatbuffers::VOffsetT = 4;
-  pub const VT_SKIP: ::flatbuffers::VOffsetT = 6;
-  pub const VT_USER: ::flatbuffers::VOffsetT = 8;
-  pub const VT_QUESTION: ::flatbuffers::VOffsetT = 10;
-  pub const VT_ALL_ENTITIES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_SUBJECT: ::flatbuffers::VOffsetT = 4;
+    pub const VT_SKIP: ::flatbuffers::VOffsetT = 6;
+    pub const VT_USER: ::flatbuffers::VOffsetT = 8;
+    pub const VT_QUESTION: ::flatbuffers::VOffsetT = 10;
+    pub const VT_ALL_ENTITIES: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessDescribe { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessDescribeArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessDescribe<'bldr>> {
-    let mut builder = AccessDescribeBuilder::new(_fbb);
-    if let Some(x) = args.question { builder.add_question(x); }
-    if let Some(x) = args.user { builder.add_user(x); }
-    builder.add_skip(args.skip);
-    builder.add_all_entities(args.all_entities);
-    builder.add_subject(args.subject);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessDescribe { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessDescribeArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessDescribe<'bldr>> {
+        let mut builder = AccessDescribeBuilder::new(_fbb);
+        if let Some(x) = args.question { builder.add_question(x); }
+        if let Some(x) = args.user { builder.add_user(x); }
+        builder.add_skip(args.skip);
+        builder.add_all_entities(args.all_entities);
+        builder.add_subject(args.subject);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn subject(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessDescribe::VT_SUBJECT, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn skip(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(AccessDescribe::VT_SKIP, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn user(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessDescribe::VT_USER, None)}
-  }
-  #[inline]
-  pub fn question(&self) -> Option<AccessQuestion<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessQuestion>>(AccessDescribe::VT_QUESTION, None)}
-  }
-  #[inline]
-  pub fn all_entities(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(AccessDescribe::VT_ALL_ENTITIES, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn subject(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessDescribe::VT_SUBJECT, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn skip(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(AccessDescribe::VT_SKIP, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn user(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessDescribe::VT_USER, None)}
+    }
+
+    #[inline]
+    pub fn question(&self) -> Option<AccessQuestion<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessQuestion>>(AccessDescribe::VT_QUESTION, None)}
+    }
+
+    #[inline]
+    pub fn all_entities(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(AccessDescribe::VT_ALL_ENTITIES, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessDescribe<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u8>("subject", Self::VT_SUBJECT, false)?
-     .visit_field::<u32>("skip", Self::VT_SKIP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("user", Self::VT_USER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<AccessQuestion>>("question", Self::VT_QUESTION, false)?
-     .visit_field::<bool>("all_entities", Self::VT_ALL_ENTITIES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u8>("subject", Self::VT_SUBJECT, false)?
+            .visit_field::<u32>("skip", Self::VT_SKIP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("user", Self::VT_USER, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<AccessQuestion>>("question", Self::VT_QUESTION, false)?
+            .visit_field::<bool>("all_entities", Self::VT_ALL_ENTITIES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessDescribeArgs<'a> {
     pub subject: u8,
     pub skip: u32,
@@ -1392,583 +1520,638 @@ pub struct AccessDescribeArgs<'a> {
     pub question: Option<::flatbuffers::WIPOffset<AccessQuestion<'a>>>,
     pub all_entities: bool,
 }
+
 impl<'a> Default for AccessDescribeArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessDescribeArgs {
-      subject: 0,
-      skip: 0,
-      user: None,
-      question: None,
-      all_entities: false,
+    #[inline]
+    fn default() -> Self {
+        AccessDescribeArgs {
+            subject: 0,
+            skip: 0,
+            user: None,
+            question: None,
+            all_entities: false,
+        }
     }
-  }
 }
 
 pub struct AccessDescribeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessDescribeBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_subject(&mut self, subject: u8) {
-    self.fbb_.push_slot::<u8>(AccessDescribe::VT_SUBJECT, subject, 0);
-  }
-  #[inline]
-  pub fn add_skip(&mut self, skip: u32) {
-    self.fbb_.push_slot::<u32>(AccessDescribe::VT_SKIP, skip, 0);
-  }
-  #[inline]
-  pub fn add_user(&mut self, user: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribe::VT_USER, user);
-  }
-  #[inline]
-  pub fn add_question(&mut self, question: ::flatbuffers::WIPOffset<AccessQuestion<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessQuestion>>(AccessDescribe::VT_QUESTION, question);
-  }
-  #[inline]
-  pub fn add_all_entities(&mut self, all_entities: bool) {
-    self.fbb_.push_slot::<bool>(AccessDescribe::VT_ALL_ENTITIES, all_entities, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDescribeBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessDescribeBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_subject(&mut self, subject: u8) {
+        self.fbb_.push_slot::<u8>(AccessDescribe::VT_SUBJECT, subject, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessDescribe<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_skip(&mut self, skip: u32) {
+        self.fbb_.push_slot::<u32>(AccessDescribe::VT_SKIP, skip, 0);
+    }
+
+    #[inline]
+    pub fn add_user(&mut self, user: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribe::VT_USER, user);
+    }
+
+    #[inline]
+    pub fn add_question(&mut self, question: ::flatbuffers::WIPOffset<AccessQuestion<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessQuestion>>(AccessDescribe::VT_QUESTION, question);
+    }
+
+    #[inline]
+    pub fn add_all_entities(&mut self, all_entities: bool) {
+        self.fbb_.push_slot::<bool>(AccessDescribe::VT_ALL_ENTITIES, all_entities, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDescribeBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessDescribeBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessDescribe<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessDescribe<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessDescribe");
-      ds.field("subject", &self.subject());
-      ds.field("skip", &self.skip());
-      ds.field("user", &self.user());
-      ds.field("question", &self.question());
-      ds.field("all_entities", &self.all_entities());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessDescribe");
+        ds.field("subject", &self.subject());
+        ds.field("skip", &self.skip());
+        ds.field("user", &self.user());
+        ds.field("question", &self.question());
+        ds.field("all_entities", &self.all_entities());
+        ds.finish()
+    }
 }
-pub enum AccessPasswordOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessPasswordOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessPassword<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessPassword<'a> {
-  type Inner = AccessPassword<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessPassword<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessPassword<'a> {
-  pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ITERATIONS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_SALT: ::flatbuffers::VOffsetT = 8;
-  pub const VT_PREVIOUS_UNTIL_MS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ITERATIONS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SALT: ::flatbuffers::VOffsetT = 8;
+    pub const VT_PREVIOUS_UNTIL_MS: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessPassword { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessPasswordArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessPassword<'bldr>> {
-    let mut builder = AccessPasswordBuilder::new(_fbb);
-    if let Some(x) = args.previous_until_ms { builder.add_previous_until_ms(x); }
-    if let Some(x) = args.salt { builder.add_salt(x); }
-    builder.add_iterations(args.iterations);
-    builder.add_mechanism(args.mechanism);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessPassword { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessPasswordArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessPassword<'bldr>> {
+        let mut builder = AccessPasswordBuilder::new(_fbb);
+        if let Some(x) = args.previous_until_ms { builder.add_previous_until_ms(x); }
+        if let Some(x) = args.salt { builder.add_salt(x); }
+        builder.add_iterations(args.iterations);
+        builder.add_mechanism(args.mechanism);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn mechanism(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessPassword::VT_MECHANISM, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn iterations(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(AccessPassword::VT_ITERATIONS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn salt(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AccessPassword::VT_SALT, None)}
-  }
-  #[inline]
-  pub fn previous_until_ms(&self) -> Option<i64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(AccessPassword::VT_PREVIOUS_UNTIL_MS, None)}
-  }
+    #[inline]
+    pub fn mechanism(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessPassword::VT_MECHANISM, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn iterations(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(AccessPassword::VT_ITERATIONS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn salt(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AccessPassword::VT_SALT, None)}
+    }
+
+    #[inline]
+    pub fn previous_until_ms(&self) -> Option<i64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(AccessPassword::VT_PREVIOUS_UNTIL_MS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessPassword<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u8>("mechanism", Self::VT_MECHANISM, false)?
-     .visit_field::<u32>("iterations", Self::VT_ITERATIONS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("salt", Self::VT_SALT, false)?
-     .visit_field::<i64>("previous_until_ms", Self::VT_PREVIOUS_UNTIL_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u8>("mechanism", Self::VT_MECHANISM, false)?
+            .visit_field::<u32>("iterations", Self::VT_ITERATIONS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("salt", Self::VT_SALT, false)?
+            .visit_field::<i64>("previous_until_ms", Self::VT_PREVIOUS_UNTIL_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessPasswordArgs<'a> {
     pub mechanism: u8,
     pub iterations: u32,
     pub salt: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub previous_until_ms: Option<i64>,
 }
+
 impl<'a> Default for AccessPasswordArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessPasswordArgs {
-      mechanism: 0,
-      iterations: 0,
-      salt: None,
-      previous_until_ms: None,
+    #[inline]
+    fn default() -> Self {
+        AccessPasswordArgs {
+            mechanism: 0,
+            iterations: 0,
+            salt: None,
+            previous_until_ms: None,
+        }
     }
-  }
 }
 
 pub struct AccessPasswordBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessPasswordBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_mechanism(&mut self, mechanism: u8) {
-    self.fbb_.push_slot::<u8>(AccessPassword::VT_MECHANISM, mechanism, 0);
-  }
-  #[inline]
-  pub fn add_iterations(&mut self, iterations: u32) {
-    self.fbb_.push_slot::<u32>(AccessPassword::VT_ITERATIONS, iterations, 0);
-  }
-  #[inline]
-  pub fn add_salt(&mut self, salt: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessPassword::VT_SALT, salt);
-  }
-  #[inline]
-  pub fn add_previous_until_ms(&mut self, previous_until_ms: i64) {
-    self.fbb_.push_slot_always::<i64>(AccessPassword::VT_PREVIOUS_UNTIL_MS, previous_until_ms);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessPasswordBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessPasswordBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_mechanism(&mut self, mechanism: u8) {
+        self.fbb_.push_slot::<u8>(AccessPassword::VT_MECHANISM, mechanism, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessPassword<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_iterations(&mut self, iterations: u32) {
+        self.fbb_.push_slot::<u32>(AccessPassword::VT_ITERATIONS, iterations, 0);
+    }
+
+    #[inline]
+    pub fn add_salt(&mut self, salt: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessPassword::VT_SALT, salt);
+    }
+
+    #[inline]
+    pub fn add_previous_until_ms(&mut self, previous_until_ms: i64) {
+        self.fbb_.push_slot_always::<i64>(AccessPassword::VT_PREVIOUS_UNTIL_MS, previous_until_ms);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessPasswordBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessPasswordBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessPassword<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessPassword<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessPassword");
-      ds.field("mechanism", &self.mechanism());
-      ds.field("iterations", &self.iterations());
-      ds.field("salt", &self.salt());
-      ds.field("previous_until_ms", &self.previous_until_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessPassword");
+        ds.field("mechanism", &self.mechanism());
+        ds.field("iterations", &self.iterations());
+        ds.field("salt", &self.salt());
+        ds.field("previous_until_ms", &self.previous_until_ms());
+        ds.finish()
+    }
 }
-pub enum AccessUserOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessUserOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessUser<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessUser<'a> {
-  type Inner = AccessUser<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessUser<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessUser<'a> {
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_PASSWORDS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PASSWORDS: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessUser { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessUserArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessUser<'bldr>> {
-    let mut builder = AccessUserBuilder::new(_fbb);
-    if let Some(x) = args.passwords { builder.add_passwords(x); }
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessUser { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessUserArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessUser<'bldr>> {
+        let mut builder = AccessUserBuilder::new(_fbb);
+        if let Some(x) = args.passwords { builder.add_passwords(x); }
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessUser::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn passwords(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessPassword<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessPassword>>>>(AccessUser::VT_PASSWORDS, None)}
-  }
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessUser::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn passwords(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessPassword<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessPassword>>>>(AccessUser::VT_PASSWORDS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessUser<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessPassword>>>>("passwords", Self::VT_PASSWORDS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessPassword>>>>("passwords", Self::VT_PASSWORDS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessUserArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub passwords: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessPassword<'a>>>>>,
 }
+
 impl<'a> Default for AccessUserArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessUserArgs {
-      name: None,
-      passwords: None,
+    #[inline]
+    fn default() -> Self {
+        AccessUserArgs {
+            name: None,
+            passwords: None,
+        }
     }
-  }
 }
 
 pub struct AccessUserBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessUserBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessUser::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_passwords(&mut self, passwords: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessPassword<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessUser::VT_PASSWORDS, passwords);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessUserBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessUserBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessUser::VT_NAME, name);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessUser<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_passwords(&mut self, passwords: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessPassword<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessUser::VT_PASSWORDS, passwords);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessUserBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessUserBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessUser<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessUser<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessUser");
-      ds.field("name", &self.name());
-      ds.field("passwords", &self.passwords());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessUser");
+        ds.field("name", &self.name());
+        ds.field("passwords", &self.passwords());
+        ds.finish()
+    }
 }
-pub enum AccessDecisionOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessDecisionOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessDecision<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessDecision<'a> {
-  type Inner = AccessDecision<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessDecision<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessDecision<'a> {
-  pub const VT_REASON: ::flatbuffers::VOffsetT = 4;
-  pub const VT_RULE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ROLE: ::flatbuffers::VOffsetT = 8;
+    pub const VT_REASON: ::flatbuffers::VOffsetT = 4;
+    pub const VT_RULE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ROLE: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessDecision { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessDecisionArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessDecision<'bldr>> {
-    let mut builder = AccessDecisionBuilder::new(_fbb);
-    if let Some(x) = args.role { builder.add_role(x); }
-    if let Some(x) = args.rule { builder.add_rule(x); }
-    builder.add_reason(args.reason);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessDecision { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessDecisionArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessDecision<'bldr>> {
+        let mut builder = AccessDecisionBuilder::new(_fbb);
+        if let Some(x) = args.role { builder.add_role(x); }
+        if let Some(x) = args.rule { builder.add_rule(x); }
+        builder.add_reason(args.reason);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn reason(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccessDecision::VT_REASON, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn rule(&self) -> Option<AccessRule<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessRule>>(AccessDecision::VT_RULE, None)}
-  }
-  #[inline]
-  pub fn role(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessDecision::VT_ROLE, None)}
-  }
+    #[inline]
+    pub fn reason(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccessDecision::VT_REASON, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn rule(&self) -> Option<AccessRule<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessRule>>(AccessDecision::VT_RULE, None)}
+    }
+
+    #[inline]
+    pub fn role(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccessDecision::VT_ROLE, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessDecision<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u8>("reason", Self::VT_REASON, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<AccessRule>>("rule", Self::VT_RULE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("role", Self::VT_ROLE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u8>("reason", Self::VT_REASON, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<AccessRule>>("rule", Self::VT_RULE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("role", Self::VT_ROLE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessDecisionArgs<'a> {
     pub reason: u8,
     pub rule: Option<::flatbuffers::WIPOffset<AccessRule<'a>>>,
     pub role: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for AccessDecisionArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessDecisionArgs {
-      reason: 0,
-      rule: None,
-      role: None,
+    #[inline]
+    fn default() -> Self {
+        AccessDecisionArgs {
+            reason: 0,
+            rule: None,
+            role: None,
+        }
     }
-  }
 }
 
 pub struct AccessDecisionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessDecisionBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_reason(&mut self, reason: u8) {
-    self.fbb_.push_slot::<u8>(AccessDecision::VT_REASON, reason, 0);
-  }
-  #[inline]
-  pub fn add_rule(&mut self, rule: ::flatbuffers::WIPOffset<AccessRule<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessRule>>(AccessDecision::VT_RULE, rule);
-  }
-  #[inline]
-  pub fn add_role(&mut self, role: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDecision::VT_ROLE, role);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDecisionBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessDecisionBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_reason(&mut self, reason: u8) {
+        self.fbb_.push_slot::<u8>(AccessDecision::VT_REASON, reason, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessDecision<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_rule(&mut self, rule: ::flatbuffers::WIPOffset<AccessRule<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessRule>>(AccessDecision::VT_RULE, rule);
+    }
+
+    #[inline]
+    pub fn add_role(&mut self, role: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDecision::VT_ROLE, role);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDecisionBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessDecisionBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessDecision<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessDecision<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessDecision");
-      ds.field("reason", &self.reason());
-      ds.field("rule", &self.rule());
-      ds.field("role", &self.role());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessDecision");
+        ds.field("reason", &self.reason());
+        ds.field("rule", &self.rule());
+        ds.field("role", &self.role());
+        ds.finish()
+    }
 }
-pub enum AccessDescribeReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccessDescribeReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccessDescribeReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccessDescribeReply<'a> {
-  type Inner = AccessDescribeReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccessDescribeReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccessDescribeReply<'a> {
-  pub const VT_SECURITY_VERSION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_USERS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_MEMBERSHIPS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_RULES: ::flatbuffers::VOffsetT = 10;
-  pub const VT_DECISION: ::flatbuffers::VOffsetT = 12;
-  pub const VT_MORE: ::flatbuffers::VOffsetT = 14;
-  pub const VT_QUOTAS: ::flatbuffers::VOffsetT = 16;
-  pub const VT_DISK_USES: ::flatbuffers::VOffsetT = 18;
+    pub const VT_SECURITY_VERSION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_USERS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_MEMBERSHIPS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_RULES: ::flatbuffers::VOffsetT = 10;
+    pub const VT_DECISION: ::flatbuffers::VOffsetT = 12;
+    pub const VT_MORE: ::flatbuffers::VOffsetT = 14;
+    pub const VT_QUOTAS: ::flatbuffers::VOffsetT = 16;
+    pub const VT_DISK_USES: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccessDescribeReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccessDescribeReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccessDescribeReply<'bldr>> {
-    let mut builder = AccessDescribeReplyBuilder::new(_fbb);
-    builder.add_security_version(args.security_version);
-    if let Some(x) = args.disk_uses { builder.add_disk_uses(x); }
-    if let Some(x) = args.quotas { builder.add_quotas(x); }
-    if let Some(x) = args.decision { builder.add_decision(x); }
-    if let Some(x) = args.rules { builder.add_rules(x); }
-    if let Some(x) = args.memberships { builder.add_memberships(x); }
-    if let Some(x) = args.users { builder.add_users(x); }
-    builder.add_more(args.more);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccessDescribeReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccessDescribeReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccessDescribeReply<'bldr>> {
+        let mut builder = AccessDescribeReplyBuilder::new(_fbb);
+        builder.add_security_version(args.security_version);
+        if let Some(x) = args.disk_uses { builder.add_disk_uses(x); }
+        if let Some(x) = args.quotas { builder.add_quotas(x); }
+        if let Some(x) = args.decision { builder.add_decision(x); }
+        if let Some(x) = args.rules { builder.add_rules(x); }
+        if let Some(x) = args.memberships { builder.add_memberships(x); }
+        if let Some(x) = args.users { builder.add_users(x); }
+        builder.add_more(args.more);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn security_version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccessDescribeReply::VT_SECURITY_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn users(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessUser<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessUser>>>>(AccessDescribeReply::VT_USERS, None)}
-  }
-  #[inline]
-  pub fn memberships(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessMembership<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessMembership>>>>(AccessDescribeReply::VT_MEMBERSHIPS, None)}
-  }
-  #[inline]
-  pub fn rules(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessRule<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessRule>>>>(AccessDescribeReply::VT_RULES, None)}
-  }
-  #[inline]
-  pub fn decision(&self) -> Option<AccessDecision<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessDecision>>(AccessDescribeReply::VT_DECISION, None)}
-  }
-  #[inline]
-  pub fn more(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(AccessDescribeReply::VT_MORE, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn quotas(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessQuota<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessQuota>>>>(AccessDescribeReply::VT_QUOTAS, None)}
-  }
-  #[inline]
-  pub fn disk_uses(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessDiskUse<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessDiskUse>>>>(AccessDescribeReply::VT_DISK_USES, None)}
-  }
+    #[inline]
+    pub fn security_version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccessDescribeReply::VT_SECURITY_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn users(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessUser<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessUser>>>>(AccessDescribeReply::VT_USERS, None)}
+    }
+
+    #[inline]
+    pub fn memberships(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessMembership<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessMembership>>>>(AccessDescribeReply::VT_MEMBERSHIPS, None)}
+    }
+
+    #[inline]
+    pub fn rules(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessRule<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessRule>>>>(AccessDescribeReply::VT_RULES, None)}
+    }
+
+    #[inline]
+    pub fn decision(&self) -> Option<AccessDecision<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<AccessDecision>>(AccessDescribeReply::VT_DECISION, None)}
+    }
+
+    #[inline]
+    pub fn more(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(AccessDescribeReply::VT_MORE, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn quotas(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessQuota<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessQuota>>>>(AccessDescribeReply::VT_QUOTAS, None)}
+    }
+
+    #[inline]
+    pub fn disk_uses(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessDiskUse<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessDiskUse>>>>(AccessDescribeReply::VT_DISK_USES, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccessDescribeReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("security_version", Self::VT_SECURITY_VERSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessUser>>>>("users", Self::VT_USERS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessMembership>>>>("memberships", Self::VT_MEMBERSHIPS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessRule>>>>("rules", Self::VT_RULES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<AccessDecision>>("decision", Self::VT_DECISION, false)?
-     .visit_field::<bool>("more", Self::VT_MORE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessQuota>>>>("quotas", Self::VT_QUOTAS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessDiskUse>>>>("disk_uses", Self::VT_DISK_USES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("security_version", Self::VT_SECURITY_VERSION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessUser>>>>("users", Self::VT_USERS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessMembership>>>>("memberships", Self::VT_MEMBERSHIPS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessRule>>>>("rules", Self::VT_RULES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<AccessDecision>>("decision", Self::VT_DECISION, false)?
+            .visit_field::<bool>("more", Self::VT_MORE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessQuota>>>>("quotas", Self::VT_QUOTAS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccessDiskUse>>>>("disk_uses", Self::VT_DISK_USES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccessDescribeReplyArgs<'a> {
     pub security_version: u64,
     pub users: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessUser<'a>>>>>,
@@ -1979,85 +2162,96 @@ pub struct AccessDescribeReplyArgs<'a> {
     pub quotas: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessQuota<'a>>>>>,
     pub disk_uses: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccessDiskUse<'a>>>>>,
 }
+
 impl<'a> Default for AccessDescribeReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccessDescribeReplyArgs {
-      security_version: 0,
-      users: None,
-      memberships: None,
-      rules: None,
-      decision: None,
-      more: false,
-      quotas: None,
-      disk_uses: None,
+    #[inline]
+    fn default() -> Self {
+        AccessDescribeReplyArgs {
+            security_version: 0,
+            users: None,
+            memberships: None,
+            rules: None,
+            decision: None,
+            more: false,
+            quotas: None,
+            disk_uses: None,
+        }
     }
-  }
 }
 
 pub struct AccessDescribeReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccessDescribeReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_security_version(&mut self, security_version: u64) {
-    self.fbb_.push_slot::<u64>(AccessDescribeReply::VT_SECURITY_VERSION, security_version, 0);
-  }
-  #[inline]
-  pub fn add_users(&mut self, users: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessUser<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_USERS, users);
-  }
-  #[inline]
-  pub fn add_memberships(&mut self, memberships: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessMembership<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_MEMBERSHIPS, memberships);
-  }
-  #[inline]
-  pub fn add_rules(&mut self, rules: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessRule<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_RULES, rules);
-  }
-  #[inline]
-  pub fn add_decision(&mut self, decision: ::flatbuffers::WIPOffset<AccessDecision<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessDecision>>(AccessDescribeReply::VT_DECISION, decision);
-  }
-  #[inline]
-  pub fn add_more(&mut self, more: bool) {
-    self.fbb_.push_slot::<bool>(AccessDescribeReply::VT_MORE, more, false);
-  }
-  #[inline]
-  pub fn add_quotas(&mut self, quotas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessQuota<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_QUOTAS, quotas);
-  }
-  #[inline]
-  pub fn add_disk_uses(&mut self, disk_uses: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessDiskUse<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_DISK_USES, disk_uses);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDescribeReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccessDescribeReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_security_version(&mut self, security_version: u64) {
+        self.fbb_.push_slot::<u64>(AccessDescribeReply::VT_SECURITY_VERSION, security_version, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessDescribeReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_users(&mut self, users: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessUser<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_USERS, users);
+    }
+
+    #[inline]
+    pub fn add_memberships(&mut self, memberships: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessMembership<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_MEMBERSHIPS, memberships);
+    }
+
+    #[inline]
+    pub fn add_rules(&mut self, rules: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessRule<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_RULES, rules);
+    }
+
+    #[inline]
+    pub fn add_decision(&mut self, decision: ::flatbuffers::WIPOffset<AccessDecision<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<AccessDecision>>(AccessDescribeReply::VT_DECISION, decision);
+    }
+
+    #[inline]
+    pub fn add_more(&mut self, more: bool) {
+        self.fbb_.push_slot::<bool>(AccessDescribeReply::VT_MORE, more, false);
+    }
+
+    #[inline]
+    pub fn add_quotas(&mut self, quotas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessQuota<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_QUOTAS, quotas);
+    }
+
+    #[inline]
+    pub fn add_disk_uses(&mut self, disk_uses: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccessDiskUse<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccessDescribeReply::VT_DISK_USES, disk_uses);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccessDescribeReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccessDescribeReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccessDescribeReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccessDescribeReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccessDescribeReply");
-      ds.field("security_version", &self.security_version());
-      ds.field("users", &self.users());
-      ds.field("memberships", &self.memberships());
-      ds.field("rules", &self.rules());
-      ds.field("decision", &self.decision());
-      ds.field("more", &self.more());
-      ds.field("quotas", &self.quotas());
-      ds.field("disk_uses", &self.disk_uses());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccessDescribeReply");
+        ds.field("security_version", &self.security_version());
+        ds.field("users", &self.users());
+        ds.field("memberships", &self.memberships());
+        ds.field("rules", &self.rules());
+        ds.field("decision", &self.decision());
+        ds.field("more", &self.more());
+        ds.field("quotas", &self.quotas());
+        ds.field("disk_uses", &self.disk_uses());
+        ds.finish()
+    }
 }

@@ -2,533 +2,579 @@
 // @generated
 extern crate alloc;
 
-
 pub enum ClusterStatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct ClusterStatus<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for ClusterStatus<'a> {
-  type Inner = ClusterStatus<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = ClusterStatus<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> ClusterStatus<'a> {
-  pub const VT_LANES_AFTER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_LANES_AFTER: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    ClusterStatus { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ClusterStatusArgs
-  ) -> ::flatbuffers::WIPOffset<ClusterStatus<'bldr>> {
-    let mut builder = ClusterStatusBuilder::new(_fbb);
-    builder.add_lanes_after(args.lanes_after);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        ClusterStatus { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ClusterStatusArgs
+    ) -> ::flatbuffers::WIPOffset<ClusterStatus<'bldr>> {
+        let mut builder = ClusterStatusBuilder::new(_fbb);
+        builder.add_lanes_after(args.lanes_after);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn lanes_after(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(ClusterStatus::VT_LANES_AFTER, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn lanes_after(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(ClusterStatus::VT_LANES_AFTER, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for ClusterStatus<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("lanes_after", Self::VT_LANES_AFTER, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("lanes_after", Self::VT_LANES_AFTER, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ClusterStatusArgs {
     pub lanes_after: u32,
 }
+
 impl<'a> Default for ClusterStatusArgs {
-  #[inline]
-  fn default() -> Self {
-    ClusterStatusArgs {
-      lanes_after: 0,
+    #[inline]
+    fn default() -> Self {
+        ClusterStatusArgs {
+            lanes_after: 0,
+        }
     }
-  }
 }
 
 pub struct ClusterStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterStatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_lanes_after(&mut self, lanes_after: u32) {
-    self.fbb_.push_slot::<u32>(ClusterStatus::VT_LANES_AFTER, lanes_after, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterStatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ClusterStatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_lanes_after(&mut self, lanes_after: u32) {
+        self.fbb_.push_slot::<u32>(ClusterStatus::VT_LANES_AFTER, lanes_after, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<ClusterStatus<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterStatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ClusterStatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<ClusterStatus<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for ClusterStatus<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("ClusterStatus");
-      ds.field("lanes_after", &self.lanes_after());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("ClusterStatus");
+        ds.field("lanes_after", &self.lanes_after());
+        ds.finish()
+    }
 }
-pub enum DiskStatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum DiskStatusOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct DiskStatus<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for DiskStatus<'a> {
-  type Inner = DiskStatus<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = DiskStatus<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> DiskStatus<'a> {
-  pub const VT_DISK: ::flatbuffers::VOffsetT = 4;
-  pub const VT_FREE_BYTES: ::flatbuffers::VOffsetT = 6;
-  pub const VT_HAS_FAILED: ::flatbuffers::VOffsetT = 8;
+    pub const VT_DISK: ::flatbuffers::VOffsetT = 4;
+    pub const VT_FREE_BYTES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_HAS_FAILED: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    DiskStatus { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args DiskStatusArgs
-  ) -> ::flatbuffers::WIPOffset<DiskStatus<'bldr>> {
-    let mut builder = DiskStatusBuilder::new(_fbb);
-    if let Some(x) = args.free_bytes { builder.add_free_bytes(x); }
-    builder.add_disk(args.disk);
-    builder.add_has_failed(args.has_failed);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        DiskStatus { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args DiskStatusArgs
+    ) -> ::flatbuffers::WIPOffset<DiskStatus<'bldr>> {
+        let mut builder = DiskStatusBuilder::new(_fbb);
+        if let Some(x) = args.free_bytes { builder.add_free_bytes(x); }
+        builder.add_disk(args.disk);
+        builder.add_has_failed(args.has_failed);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn disk(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(DiskStatus::VT_DISK, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn free_bytes(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(DiskStatus::VT_FREE_BYTES, None)}
-  }
-  #[inline]
-  pub fn has_failed(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(DiskStatus::VT_HAS_FAILED, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn disk(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(DiskStatus::VT_DISK, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn free_bytes(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(DiskStatus::VT_FREE_BYTES, None)}
+    }
+
+    #[inline]
+    pub fn has_failed(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(DiskStatus::VT_HAS_FAILED, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for DiskStatus<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u16>("disk", Self::VT_DISK, false)?
-     .visit_field::<u64>("free_bytes", Self::VT_FREE_BYTES, false)?
-     .visit_field::<bool>("has_failed", Self::VT_HAS_FAILED, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u16>("disk", Self::VT_DISK, false)?
+            .visit_field::<u64>("free_bytes", Self::VT_FREE_BYTES, false)?
+            .visit_field::<bool>("has_failed", Self::VT_HAS_FAILED, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct DiskStatusArgs {
     pub disk: u16,
     pub free_bytes: Option<u64>,
     pub has_failed: bool,
 }
+
 impl<'a> Default for DiskStatusArgs {
-  #[inline]
-  fn default() -> Self {
-    DiskStatusArgs {
-      disk: 0,
-      free_bytes: None,
-      has_failed: false,
+    #[inline]
+    fn default() -> Self {
+        DiskStatusArgs {
+            disk: 0,
+            free_bytes: None,
+            has_failed: false,
+        }
     }
-  }
 }
 
 pub struct DiskStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DiskStatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_disk(&mut self, disk: u16) {
-    self.fbb_.push_slot::<u16>(DiskStatus::VT_DISK, disk, 0);
-  }
-  #[inline]
-  pub fn add_free_bytes(&mut self, free_bytes: u64) {
-    self.fbb_.push_slot_always::<u64>(DiskStatus::VT_FREE_BYTES, free_bytes);
-  }
-  #[inline]
-  pub fn add_has_failed(&mut self, has_failed: bool) {
-    self.fbb_.push_slot::<bool>(DiskStatus::VT_HAS_FAILED, has_failed, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DiskStatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    DiskStatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_disk(&mut self, disk: u16) {
+        self.fbb_.push_slot::<u16>(DiskStatus::VT_DISK, disk, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<DiskStatus<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_free_bytes(&mut self, free_bytes: u64) {
+        self.fbb_.push_slot_always::<u64>(DiskStatus::VT_FREE_BYTES, free_bytes);
+    }
+
+    #[inline]
+    pub fn add_has_failed(&mut self, has_failed: bool) {
+        self.fbb_.push_slot::<bool>(DiskStatus::VT_HAS_FAILED, has_failed, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DiskStatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        DiskStatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<DiskStatus<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for DiskStatus<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("DiskStatus");
-      ds.field("disk", &self.disk());
-      ds.field("free_bytes", &self.free_bytes());
-      ds.field("has_failed", &self.has_failed());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("DiskStatus");
+        ds.field("disk", &self.disk());
+        ds.field("free_bytes", &self.free_bytes());
+        ds.field("has_failed", &self.has_failed());
+        ds.finish()
+    }
 }
-pub enum PoolOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum PoolOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct Pool<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Pool<'a> {
-  type Inner = Pool<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Pool<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Pool<'a> {
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_SHARDS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LANES: ::flatbuffers::VOffsetT = 8;
-  pub const VT_DISK: ::flatbuffers::VOffsetT = 10;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_SHARDS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LANES: ::flatbuffers::VOffsetT = 8;
+    pub const VT_DISK: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Pool { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args PoolArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Pool<'bldr>> {
-    let mut builder = PoolBuilder::new(_fbb);
-    if let Some(x) = args.lanes { builder.add_lanes(x); }
-    if let Some(x) = args.name { builder.add_name(x); }
-    if let Some(x) = args.disk { builder.add_disk(x); }
-    builder.add_shards(args.shards);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Pool { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args PoolArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Pool<'bldr>> {
+        let mut builder = PoolBuilder::new(_fbb);
+        if let Some(x) = args.lanes { builder.add_lanes(x); }
+        if let Some(x) = args.name { builder.add_name(x); }
+        if let Some(x) = args.disk { builder.add_disk(x); }
+        builder.add_shards(args.shards);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Pool::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn shards(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(Pool::VT_SHARDS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lanes(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Pool::VT_LANES, None)}
-  }
-  #[inline]
-  pub fn disk(&self) -> Option<u16> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(Pool::VT_DISK, None)}
-  }
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Pool::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn shards(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(Pool::VT_SHARDS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lanes(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Pool::VT_LANES, None)}
+    }
+
+    #[inline]
+    pub fn disk(&self) -> Option<u16> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(Pool::VT_DISK, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Pool<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u16>("shards", Self::VT_SHARDS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("lanes", Self::VT_LANES, false)?
-     .visit_field::<u16>("disk", Self::VT_DISK, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<u16>("shards", Self::VT_SHARDS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("lanes", Self::VT_LANES, false)?
+            .visit_field::<u16>("disk", Self::VT_DISK, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct PoolArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub shards: u16,
     pub lanes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
     pub disk: Option<u16>,
 }
+
 impl<'a> Default for PoolArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    PoolArgs {
-      name: None,
-      shards: 0,
-      lanes: None,
-      disk: None,
+    #[inline]
+    fn default() -> Self {
+        PoolArgs {
+            name: None,
+            shards: 0,
+            lanes: None,
+            disk: None,
+        }
     }
-  }
 }
 
 pub struct PoolBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PoolBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Pool::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_shards(&mut self, shards: u16) {
-    self.fbb_.push_slot::<u16>(Pool::VT_SHARDS, shards, 0);
-  }
-  #[inline]
-  pub fn add_lanes(&mut self, lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Pool::VT_LANES, lanes);
-  }
-  #[inline]
-  pub fn add_disk(&mut self, disk: u16) {
-    self.fbb_.push_slot_always::<u16>(Pool::VT_DISK, disk);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PoolBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    PoolBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Pool::VT_NAME, name);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Pool<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_shards(&mut self, shards: u16) {
+        self.fbb_.push_slot::<u16>(Pool::VT_SHARDS, shards, 0);
+    }
+
+    #[inline]
+    pub fn add_lanes(&mut self, lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Pool::VT_LANES, lanes);
+    }
+
+    #[inline]
+    pub fn add_disk(&mut self, disk: u16) {
+        self.fbb_.push_slot_always::<u16>(Pool::VT_DISK, disk);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PoolBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        PoolBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Pool<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Pool<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Pool");
-      ds.field("name", &self.name());
-      ds.field("shards", &self.shards());
-      ds.field("lanes", &self.lanes());
-      ds.field("disk", &self.disk());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Pool");
+        ds.field("name", &self.name());
+        ds.field("shards", &self.shards());
+        ds.field("lanes", &self.lanes());
+        ds.field("disk", &self.disk());
+        ds.finish()
+    }
 }
-pub enum BrokerStatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum BrokerStatusOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct BrokerStatus<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for BrokerStatus<'a> {
-  type Inner = BrokerStatus<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = BrokerStatus<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> BrokerStatus<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ADDRESS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_RACK: ::flatbuffers::VOffsetT = 8;
-  pub const VT_SHARDS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_INCARNATION: ::flatbuffers::VOffsetT = 12;
-  pub const VT_IS_ALIVE: ::flatbuffers::VOffsetT = 14;
-  pub const VT_IS_DRAINING: ::flatbuffers::VOffsetT = 16;
-  pub const VT_KAFKA: ::flatbuffers::VOffsetT = 18;
-  pub const VT_DISKS: ::flatbuffers::VOffsetT = 20;
-  pub const VT_CLUSTER_VERSION: ::flatbuffers::VOffsetT = 22;
-  pub const VT_POOLS: ::flatbuffers::VOffsetT = 24;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ADDRESS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_RACK: ::flatbuffers::VOffsetT = 8;
+    pub const VT_SHARDS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_INCARNATION: ::flatbuffers::VOffsetT = 12;
+    pub const VT_IS_ALIVE: ::flatbuffers::VOffsetT = 14;
+    pub const VT_IS_DRAINING: ::flatbuffers::VOffsetT = 16;
+    pub const VT_KAFKA: ::flatbuffers::VOffsetT = 18;
+    pub const VT_DISKS: ::flatbuffers::VOffsetT = 20;
+    pub const VT_CLUSTER_VERSION: ::flatbuffers::VOffsetT = 22;
+    pub const VT_POOLS: ::flatbuffers::VOffsetT = 24;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    BrokerStatus { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args BrokerStatusArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<BrokerStatus<'bldr>> {
-    let mut builder = BrokerStatusBuilder::new(_fbb);
-    builder.add_incarnation(args.incarnation);
-    if let Some(x) = args.pools { builder.add_pools(x); }
-    if let Some(x) = args.disks { builder.add_disks(x); }
-    if let Some(x) = args.kafka { builder.add_kafka(x); }
-    if let Some(x) = args.rack { builder.add_rack(x); }
-    if let Some(x) = args.address { builder.add_address(x); }
-    builder.add_id(args.id);
-    builder.add_cluster_version(args.cluster_version);
-    builder.add_shards(args.shards);
-    builder.add_is_draining(args.is_draining);
-    if let Some(x) = args.is_alive { builder.add_is_alive(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        BrokerStatus { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args BrokerStatusArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<BrokerStatus<'bldr>> {
+        let mut builder = BrokerStatusBuilder::new(_fbb);
+        builder.add_incarnation(args.incarnation);
+        if let Some(x) = args.pools { builder.add_pools(x); }
+        if let Some(x) = args.disks { builder.add_disks(x); }
+        if let Some(x) = args.kafka { builder.add_kafka(x); }
+        if let Some(x) = args.rack { builder.add_rack(x); }
+        if let Some(x) = args.address { builder.add_address(x); }
+        builder.add_id(args.id);
+        builder.add_cluster_version(args.cluster_version);
+        builder.add_shards(args.shards);
+        builder.add_is_draining(args.is_draining);
+        if let Some(x) = args.is_alive { builder.add_is_alive(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(BrokerStatus::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn address(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerStatus::VT_ADDRESS, None)}
-  }
-  #[inline]
-  pub fn rack(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerStatus::VT_RACK, None)}
-  }
-  #[inline]
-  pub fn shards(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(BrokerStatus::VT_SHARDS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn incarnation(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BrokerStatus::VT_INCARNATION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn is_alive(&self) -> Option<bool> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(BrokerStatus::VT_IS_ALIVE, None)}
-  }
-  #[inline]
-  pub fn is_draining(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(BrokerStatus::VT_IS_DRAINING, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn kafka(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerStatus::VT_KAFKA, None)}
-  }
-  #[inline]
-  pub fn disks(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DiskStatus<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DiskStatus>>>>(BrokerStatus::VT_DISKS, None)}
-  }
-  #[inline]
-  pub fn cluster_version(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(BrokerStatus::VT_CLUSTER_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn pools(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Pool<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Pool>>>>(BrokerStatus::VT_POOLS, None)}
-  }
+    #[inline]
+    pub fn id(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(BrokerStatus::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn address(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerStatus::VT_ADDRESS, None)}
+    }
+
+    #[inline]
+    pub fn rack(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerStatus::VT_RACK, None)}
+    }
+
+    #[inline]
+    pub fn shards(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(BrokerStatus::VT_SHARDS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn incarnation(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BrokerStatus::VT_INCARNATION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn is_alive(&self) -> Option<bool> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(BrokerStatus::VT_IS_ALIVE, None)}
+    }
+
+    #[inline]
+    pub fn is_draining(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(BrokerStatus::VT_IS_DRAINING, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn kafka(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerStatus::VT_KAFKA, None)}
+    }
+
+    #[inline]
+    pub fn disks(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DiskStatus<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DiskStatus>>>>(BrokerStatus::VT_DISKS, None)}
+    }
+
+    #[inline]
+    pub fn cluster_version(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(BrokerStatus::VT_CLUSTER_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn pools(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Pool<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Pool>>>>(BrokerStatus::VT_POOLS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for BrokerStatus<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("rack", Self::VT_RACK, false)?
-     .visit_field::<u16>("shards", Self::VT_SHARDS, false)?
-     .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
-     .visit_field::<bool>("is_alive", Self::VT_IS_ALIVE, false)?
-     .visit_field::<bool>("is_draining", Self::VT_IS_DRAINING, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("kafka", Self::VT_KAFKA, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DiskStatus>>>>("disks", Self::VT_DISKS, false)?
-     .visit_field::<u16>("cluster_version", Self::VT_CLUSTER_VERSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Pool>>>>("pools", Self::VT_POOLS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("rack", Self::VT_RACK, false)?
+            .visit_field::<u16>("shards", Self::VT_SHARDS, false)?
+            .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
+            .visit_field::<bool>("is_alive", Self::VT_IS_ALIVE, false)?
+            .visit_field::<bool>("is_draining", Self::VT_IS_DRAINING, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("kafka", Self::VT_KAFKA, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DiskStatus>>>>("disks", Self::VT_DISKS, false)?
+            .visit_field::<u16>("cluster_version", Self::VT_CLUSTER_VERSION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Pool>>>>("pools", Self::VT_POOLS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct BrokerStatusArgs<'a> {
     pub id: u32,
     pub address: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -542,229 +588,254 @@ pub struct BrokerStatusArgs<'a> {
     pub cluster_version: u16,
     pub pools: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Pool<'a>>>>>,
 }
+
 impl<'a> Default for BrokerStatusArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    BrokerStatusArgs {
-      id: 0,
-      address: None,
-      rack: None,
-      shards: 0,
-      incarnation: 0,
-      is_alive: None,
-      is_draining: false,
-      kafka: None,
-      disks: None,
-      cluster_version: 0,
-      pools: None,
+    #[inline]
+    fn default() -> Self {
+        BrokerStatusArgs {
+            id: 0,
+            address: None,
+            rack: None,
+            shards: 0,
+            incarnation: 0,
+            is_alive: None,
+            is_draining: false,
+            kafka: None,
+            disks: None,
+            cluster_version: 0,
+            pools: None,
+        }
     }
-  }
 }
 
 pub struct BrokerStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BrokerStatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u32) {
-    self.fbb_.push_slot::<u32>(BrokerStatus::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_address(&mut self, address: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_ADDRESS, address);
-  }
-  #[inline]
-  pub fn add_rack(&mut self, rack: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_RACK, rack);
-  }
-  #[inline]
-  pub fn add_shards(&mut self, shards: u16) {
-    self.fbb_.push_slot::<u16>(BrokerStatus::VT_SHARDS, shards, 0);
-  }
-  #[inline]
-  pub fn add_incarnation(&mut self, incarnation: u64) {
-    self.fbb_.push_slot::<u64>(BrokerStatus::VT_INCARNATION, incarnation, 0);
-  }
-  #[inline]
-  pub fn add_is_alive(&mut self, is_alive: bool) {
-    self.fbb_.push_slot_always::<bool>(BrokerStatus::VT_IS_ALIVE, is_alive);
-  }
-  #[inline]
-  pub fn add_is_draining(&mut self, is_draining: bool) {
-    self.fbb_.push_slot::<bool>(BrokerStatus::VT_IS_DRAINING, is_draining, false);
-  }
-  #[inline]
-  pub fn add_kafka(&mut self, kafka: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_KAFKA, kafka);
-  }
-  #[inline]
-  pub fn add_disks(&mut self, disks: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<DiskStatus<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_DISKS, disks);
-  }
-  #[inline]
-  pub fn add_cluster_version(&mut self, cluster_version: u16) {
-    self.fbb_.push_slot::<u16>(BrokerStatus::VT_CLUSTER_VERSION, cluster_version, 0);
-  }
-  #[inline]
-  pub fn add_pools(&mut self, pools: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Pool<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_POOLS, pools);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BrokerStatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    BrokerStatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u32) {
+        self.fbb_.push_slot::<u32>(BrokerStatus::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<BrokerStatus<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_address(&mut self, address: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_ADDRESS, address);
+    }
+
+    #[inline]
+    pub fn add_rack(&mut self, rack: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_RACK, rack);
+    }
+
+    #[inline]
+    pub fn add_shards(&mut self, shards: u16) {
+        self.fbb_.push_slot::<u16>(BrokerStatus::VT_SHARDS, shards, 0);
+    }
+
+    #[inline]
+    pub fn add_incarnation(&mut self, incarnation: u64) {
+        self.fbb_.push_slot::<u64>(BrokerStatus::VT_INCARNATION, incarnation, 0);
+    }
+
+    #[inline]
+    pub fn add_is_alive(&mut self, is_alive: bool) {
+        self.fbb_.push_slot_always::<bool>(BrokerStatus::VT_IS_ALIVE, is_alive);
+    }
+
+    #[inline]
+    pub fn add_is_draining(&mut self, is_draining: bool) {
+        self.fbb_.push_slot::<bool>(BrokerStatus::VT_IS_DRAINING, is_draining, false);
+    }
+
+    #[inline]
+    pub fn add_kafka(&mut self, kafka: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_KAFKA, kafka);
+    }
+
+    #[inline]
+    pub fn add_disks(&mut self, disks: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<DiskStatus<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_DISKS, disks);
+    }
+
+    #[inline]
+    pub fn add_cluster_version(&mut self, cluster_version: u16) {
+        self.fbb_.push_slot::<u16>(BrokerStatus::VT_CLUSTER_VERSION, cluster_version, 0);
+    }
+
+    #[inline]
+    pub fn add_pools(&mut self, pools: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Pool<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerStatus::VT_POOLS, pools);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BrokerStatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        BrokerStatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<BrokerStatus<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for BrokerStatus<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("BrokerStatus");
-      ds.field("id", &self.id());
-      ds.field("address", &self.address());
-      ds.field("rack", &self.rack());
-      ds.field("shards", &self.shards());
-      ds.field("incarnation", &self.incarnation());
-      ds.field("is_alive", &self.is_alive());
-      ds.field("is_draining", &self.is_draining());
-      ds.field("kafka", &self.kafka());
-      ds.field("disks", &self.disks());
-      ds.field("cluster_version", &self.cluster_version());
-      ds.field("pools", &self.pools());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("BrokerStatus");
+        ds.field("id", &self.id());
+        ds.field("address", &self.address());
+        ds.field("rack", &self.rack());
+        ds.field("shards", &self.shards());
+        ds.field("incarnation", &self.incarnation());
+        ds.field("is_alive", &self.is_alive());
+        ds.field("is_draining", &self.is_draining());
+        ds.field("kafka", &self.kafka());
+        ds.field("disks", &self.disks());
+        ds.field("cluster_version", &self.cluster_version());
+        ds.field("pools", &self.pools());
+        ds.finish()
+    }
 }
-pub enum ReplicaStatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum ReplicaStatusOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct ReplicaStatus<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for ReplicaStatus<'a> {
-  type Inner = ReplicaStatus<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = ReplicaStatus<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> ReplicaStatus<'a> {
-  pub const VT_BROKER: ::flatbuffers::VOffsetT = 4;
-  pub const VT_BEHIND: ::flatbuffers::VOffsetT = 6;
-  pub const VT_IS_CAUGHT_UP: ::flatbuffers::VOffsetT = 8;
-  pub const VT_DISK: ::flatbuffers::VOffsetT = 10;
-  pub const VT_BYTES: ::flatbuffers::VOffsetT = 12;
-  pub const VT_MOVING_TO_DISK: ::flatbuffers::VOffsetT = 14;
-  pub const VT_MOVED_BYTES: ::flatbuffers::VOffsetT = 16;
-  pub const VT_ERASING_BYTES: ::flatbuffers::VOffsetT = 18;
+    pub const VT_BROKER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_BEHIND: ::flatbuffers::VOffsetT = 6;
+    pub const VT_IS_CAUGHT_UP: ::flatbuffers::VOffsetT = 8;
+    pub const VT_DISK: ::flatbuffers::VOffsetT = 10;
+    pub const VT_BYTES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_MOVING_TO_DISK: ::flatbuffers::VOffsetT = 14;
+    pub const VT_MOVED_BYTES: ::flatbuffers::VOffsetT = 16;
+    pub const VT_ERASING_BYTES: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    ReplicaStatus { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ReplicaStatusArgs
-  ) -> ::flatbuffers::WIPOffset<ReplicaStatus<'bldr>> {
-    let mut builder = ReplicaStatusBuilder::new(_fbb);
-    if let Some(x) = args.erasing_bytes { builder.add_erasing_bytes(x); }
-    builder.add_moved_bytes(args.moved_bytes);
-    if let Some(x) = args.bytes { builder.add_bytes(x); }
-    if let Some(x) = args.behind { builder.add_behind(x); }
-    builder.add_broker(args.broker);
-    if let Some(x) = args.moving_to_disk { builder.add_moving_to_disk(x); }
-    builder.add_disk(args.disk);
-    builder.add_is_caught_up(args.is_caught_up);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        ReplicaStatus { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ReplicaStatusArgs
+    ) -> ::flatbuffers::WIPOffset<ReplicaStatus<'bldr>> {
+        let mut builder = ReplicaStatusBuilder::new(_fbb);
+        if let Some(x) = args.erasing_bytes { builder.add_erasing_bytes(x); }
+        builder.add_moved_bytes(args.moved_bytes);
+        if let Some(x) = args.bytes { builder.add_bytes(x); }
+        if let Some(x) = args.behind { builder.add_behind(x); }
+        builder.add_broker(args.broker);
+        if let Some(x) = args.moving_to_disk { builder.add_moving_to_disk(x); }
+        builder.add_disk(args.disk);
+        builder.add_is_caught_up(args.is_caught_up);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn broker(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(ReplicaStatus::VT_BROKER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn behind(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(ReplicaStatus::VT_BEHIND, None)}
-  }
-  #[inline]
-  pub fn is_caught_up(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(ReplicaStatus::VT_IS_CAUGHT_UP, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn disk(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(ReplicaStatus::VT_DISK, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(ReplicaStatus::VT_BYTES, None)}
-  }
-  #[inline]
-  pub fn moving_to_disk(&self) -> Option<u16> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(ReplicaStatus::VT_MOVING_TO_DISK, None)}
-  }
-  #[inline]
-  pub fn moved_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(ReplicaStatus::VT_MOVED_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn erasing_bytes(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(ReplicaStatus::VT_ERASING_BYTES, None)}
-  }
+    #[inline]
+    pub fn broker(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(ReplicaStatus::VT_BROKER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn behind(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(ReplicaStatus::VT_BEHIND, None)}
+    }
+
+    #[inline]
+    pub fn is_caught_up(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(ReplicaStatus::VT_IS_CAUGHT_UP, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn disk(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(ReplicaStatus::VT_DISK, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(ReplicaStatus::VT_BYTES, None)}
+    }
+
+    #[inline]
+    pub fn moving_to_disk(&self) -> Option<u16> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(ReplicaStatus::VT_MOVING_TO_DISK, None)}
+    }
+
+    #[inline]
+    pub fn moved_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(ReplicaStatus::VT_MOVED_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn erasing_bytes(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(ReplicaStatus::VT_ERASING_BYTES, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for ReplicaStatus<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("broker", Self::VT_BROKER, false)?
-     .visit_field::<u64>("behind", Self::VT_BEHIND, false)?
-     .visit_field::<bool>("is_caught_up", Self::VT_IS_CAUGHT_UP, false)?
-     .visit_field::<u16>("disk", Self::VT_DISK, false)?
-     .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
-     .visit_field::<u16>("moving_to_disk", Self::VT_MOVING_TO_DISK, false)?
-     .visit_field::<u64>("moved_bytes", Self::VT_MOVED_BYTES, false)?
-     .visit_field::<u64>("erasing_bytes", Self::VT_ERASING_BYTES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("broker", Self::VT_BROKER, false)?
+            .visit_field::<u64>("behind", Self::VT_BEHIND, false)?
+            .visit_field::<bool>("is_caught_up", Self::VT_IS_CAUGHT_UP, false)?
+            .visit_field::<u16>("disk", Self::VT_DISK, false)?
+            .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
+            .visit_field::<u16>("moving_to_disk", Self::VT_MOVING_TO_DISK, false)?
+            .visit_field::<u64>("moved_bytes", Self::VT_MOVED_BYTES, false)?
+            .visit_field::<u64>("erasing_bytes", Self::VT_ERASING_BYTES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ReplicaStatusArgs {
     pub broker: u32,
     pub behind: Option<u64>,
@@ -775,181 +846,200 @@ pub struct ReplicaStatusArgs {
     pub moved_bytes: u64,
     pub erasing_bytes: Option<u64>,
 }
+
 impl<'a> Default for ReplicaStatusArgs {
-  #[inline]
-  fn default() -> Self {
-    ReplicaStatusArgs {
-      broker: 0,
-      behind: None,
-      is_caught_up: false,
-      disk: 0,
-      bytes: None,
-      moving_to_disk: None,
-      moved_bytes: 0,
-      erasing_bytes: None,
+    #[inline]
+    fn default() -> Self {
+        ReplicaStatusArgs {
+            broker: 0,
+            behind: None,
+            is_caught_up: false,
+            disk: 0,
+            bytes: None,
+            moving_to_disk: None,
+            moved_bytes: 0,
+            erasing_bytes: None,
+        }
     }
-  }
 }
 
 pub struct ReplicaStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReplicaStatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_broker(&mut self, broker: u32) {
-    self.fbb_.push_slot::<u32>(ReplicaStatus::VT_BROKER, broker, 0);
-  }
-  #[inline]
-  pub fn add_behind(&mut self, behind: u64) {
-    self.fbb_.push_slot_always::<u64>(ReplicaStatus::VT_BEHIND, behind);
-  }
-  #[inline]
-  pub fn add_is_caught_up(&mut self, is_caught_up: bool) {
-    self.fbb_.push_slot::<bool>(ReplicaStatus::VT_IS_CAUGHT_UP, is_caught_up, false);
-  }
-  #[inline]
-  pub fn add_disk(&mut self, disk: u16) {
-    self.fbb_.push_slot::<u16>(ReplicaStatus::VT_DISK, disk, 0);
-  }
-  #[inline]
-  pub fn add_bytes(&mut self, bytes: u64) {
-    self.fbb_.push_slot_always::<u64>(ReplicaStatus::VT_BYTES, bytes);
-  }
-  #[inline]
-  pub fn add_moving_to_disk(&mut self, moving_to_disk: u16) {
-    self.fbb_.push_slot_always::<u16>(ReplicaStatus::VT_MOVING_TO_DISK, moving_to_disk);
-  }
-  #[inline]
-  pub fn add_moved_bytes(&mut self, moved_bytes: u64) {
-    self.fbb_.push_slot::<u64>(ReplicaStatus::VT_MOVED_BYTES, moved_bytes, 0);
-  }
-  #[inline]
-  pub fn add_erasing_bytes(&mut self, erasing_bytes: u64) {
-    self.fbb_.push_slot_always::<u64>(ReplicaStatus::VT_ERASING_BYTES, erasing_bytes);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReplicaStatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ReplicaStatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_broker(&mut self, broker: u32) {
+        self.fbb_.push_slot::<u32>(ReplicaStatus::VT_BROKER, broker, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<ReplicaStatus<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_behind(&mut self, behind: u64) {
+        self.fbb_.push_slot_always::<u64>(ReplicaStatus::VT_BEHIND, behind);
+    }
+
+    #[inline]
+    pub fn add_is_caught_up(&mut self, is_caught_up: bool) {
+        self.fbb_.push_slot::<bool>(ReplicaStatus::VT_IS_CAUGHT_UP, is_caught_up, false);
+    }
+
+    #[inline]
+    pub fn add_disk(&mut self, disk: u16) {
+        self.fbb_.push_slot::<u16>(ReplicaStatus::VT_DISK, disk, 0);
+    }
+
+    #[inline]
+    pub fn add_bytes(&mut self, bytes: u64) {
+        self.fbb_.push_slot_always::<u64>(ReplicaStatus::VT_BYTES, bytes);
+    }
+
+    #[inline]
+    pub fn add_moving_to_disk(&mut self, moving_to_disk: u16) {
+        self.fbb_.push_slot_always::<u16>(ReplicaStatus::VT_MOVING_TO_DISK, moving_to_disk);
+    }
+
+    #[inline]
+    pub fn add_moved_bytes(&mut self, moved_bytes: u64) {
+        self.fbb_.push_slot::<u64>(ReplicaStatus::VT_MOVED_BYTES, moved_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_erasing_bytes(&mut self, erasing_bytes: u64) {
+        self.fbb_.push_slot_always::<u64>(ReplicaStatus::VT_ERASING_BYTES, erasing_bytes);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReplicaStatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ReplicaStatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<ReplicaStatus<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for ReplicaStatus<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("ReplicaStatus");
-      ds.field("broker", &self.broker());
-      ds.field("behind", &self.behind());
-      ds.field("is_caught_up", &self.is_caught_up());
-      ds.field("disk", &self.disk());
-      ds.field("bytes", &self.bytes());
-      ds.field("moving_to_disk", &self.moving_to_disk());
-      ds.field("moved_bytes", &self.moved_bytes());
-      ds.field("erasing_bytes", &self.erasing_bytes());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("ReplicaStatus");
+        ds.field("broker", &self.broker());
+        ds.field("behind", &self.behind());
+        ds.field("is_caught_up", &self.is_caught_up());
+        ds.field("disk", &self.disk());
+        ds.field("bytes", &self.bytes());
+        ds.field("moving_to_disk", &self.moving_to_disk());
+        ds.field("moved_bytes", &self.moved_bytes());
+        ds.field("erasing_bytes", &self.erasing_bytes());
+        ds.finish()
+    }
 }
-pub enum LaneLoadOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum LaneLoadOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct LaneLoad<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for LaneLoad<'a> {
-  type Inner = LaneLoad<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = LaneLoad<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> LaneLoad<'a> {
-  pub const VT_LOAD: ::flatbuffers::VOffsetT = 4;
-  pub const VT_BYTES_IN: ::flatbuffers::VOffsetT = 6;
-  pub const VT_RECORDS_IN: ::flatbuffers::VOffsetT = 8;
-  pub const VT_BYTES_OUT: ::flatbuffers::VOffsetT = 10;
-  pub const VT_REQUESTS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_LOAD: ::flatbuffers::VOffsetT = 4;
+    pub const VT_BYTES_IN: ::flatbuffers::VOffsetT = 6;
+    pub const VT_RECORDS_IN: ::flatbuffers::VOffsetT = 8;
+    pub const VT_BYTES_OUT: ::flatbuffers::VOffsetT = 10;
+    pub const VT_REQUESTS: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    LaneLoad { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args LaneLoadArgs
-  ) -> ::flatbuffers::WIPOffset<LaneLoad<'bldr>> {
-    let mut builder = LaneLoadBuilder::new(_fbb);
-    builder.add_requests(args.requests);
-    builder.add_bytes_out(args.bytes_out);
-    builder.add_records_in(args.records_in);
-    builder.add_bytes_in(args.bytes_in);
-    builder.add_load(args.load);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        LaneLoad { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args LaneLoadArgs
+    ) -> ::flatbuffers::WIPOffset<LaneLoad<'bldr>> {
+        let mut builder = LaneLoadBuilder::new(_fbb);
+        builder.add_requests(args.requests);
+        builder.add_bytes_out(args.bytes_out);
+        builder.add_records_in(args.records_in);
+        builder.add_bytes_in(args.bytes_in);
+        builder.add_load(args.load);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn load(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(LaneLoad::VT_LOAD, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes_in(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(LaneLoad::VT_BYTES_IN, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn records_in(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(LaneLoad::VT_RECORDS_IN, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes_out(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(LaneLoad::VT_BYTES_OUT, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn requests(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(LaneLoad::VT_REQUESTS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn load(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(LaneLoad::VT_LOAD, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes_in(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(LaneLoad::VT_BYTES_IN, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn records_in(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(LaneLoad::VT_RECORDS_IN, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes_out(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(LaneLoad::VT_BYTES_OUT, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn requests(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(LaneLoad::VT_REQUESTS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for LaneLoad<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("load", Self::VT_LOAD, false)?
-     .visit_field::<u64>("bytes_in", Self::VT_BYTES_IN, false)?
-     .visit_field::<u64>("records_in", Self::VT_RECORDS_IN, false)?
-     .visit_field::<u64>("bytes_out", Self::VT_BYTES_OUT, false)?
-     .visit_field::<u64>("requests", Self::VT_REQUESTS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("load", Self::VT_LOAD, false)?
+            .visit_field::<u64>("bytes_in", Self::VT_BYTES_IN, false)?
+            .visit_field::<u64>("records_in", Self::VT_RECORDS_IN, false)?
+            .visit_field::<u64>("bytes_out", Self::VT_BYTES_OUT, false)?
+            .visit_field::<u64>("requests", Self::VT_REQUESTS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct LaneLoadArgs {
     pub load: u64,
     pub bytes_in: u64,
@@ -957,243 +1047,267 @@ pub struct LaneLoadArgs {
     pub bytes_out: u64,
     pub requests: u64,
 }
+
 impl<'a> Default for LaneLoadArgs {
-  #[inline]
-  fn default() -> Self {
-    LaneLoadArgs {
-      load: 0,
-      bytes_in: 0,
-      records_in: 0,
-      bytes_out: 0,
-      requests: 0,
+    #[inline]
+    fn default() -> Self {
+        LaneLoadArgs {
+            load: 0,
+            bytes_in: 0,
+            records_in: 0,
+            bytes_out: 0,
+            requests: 0,
+        }
     }
-  }
 }
 
 pub struct LaneLoadBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> LaneLoadBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_load(&mut self, load: u64) {
-    self.fbb_.push_slot::<u64>(LaneLoad::VT_LOAD, load, 0);
-  }
-  #[inline]
-  pub fn add_bytes_in(&mut self, bytes_in: u64) {
-    self.fbb_.push_slot::<u64>(LaneLoad::VT_BYTES_IN, bytes_in, 0);
-  }
-  #[inline]
-  pub fn add_records_in(&mut self, records_in: u64) {
-    self.fbb_.push_slot::<u64>(LaneLoad::VT_RECORDS_IN, records_in, 0);
-  }
-  #[inline]
-  pub fn add_bytes_out(&mut self, bytes_out: u64) {
-    self.fbb_.push_slot::<u64>(LaneLoad::VT_BYTES_OUT, bytes_out, 0);
-  }
-  #[inline]
-  pub fn add_requests(&mut self, requests: u64) {
-    self.fbb_.push_slot::<u64>(LaneLoad::VT_REQUESTS, requests, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> LaneLoadBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    LaneLoadBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_load(&mut self, load: u64) {
+        self.fbb_.push_slot::<u64>(LaneLoad::VT_LOAD, load, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<LaneLoad<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_bytes_in(&mut self, bytes_in: u64) {
+        self.fbb_.push_slot::<u64>(LaneLoad::VT_BYTES_IN, bytes_in, 0);
+    }
+
+    #[inline]
+    pub fn add_records_in(&mut self, records_in: u64) {
+        self.fbb_.push_slot::<u64>(LaneLoad::VT_RECORDS_IN, records_in, 0);
+    }
+
+    #[inline]
+    pub fn add_bytes_out(&mut self, bytes_out: u64) {
+        self.fbb_.push_slot::<u64>(LaneLoad::VT_BYTES_OUT, bytes_out, 0);
+    }
+
+    #[inline]
+    pub fn add_requests(&mut self, requests: u64) {
+        self.fbb_.push_slot::<u64>(LaneLoad::VT_REQUESTS, requests, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> LaneLoadBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        LaneLoadBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<LaneLoad<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for LaneLoad<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("LaneLoad");
-      ds.field("load", &self.load());
-      ds.field("bytes_in", &self.bytes_in());
-      ds.field("records_in", &self.records_in());
-      ds.field("bytes_out", &self.bytes_out());
-      ds.field("requests", &self.requests());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("LaneLoad");
+        ds.field("load", &self.load());
+        ds.field("bytes_in", &self.bytes_in());
+        ds.field("records_in", &self.records_in());
+        ds.field("bytes_out", &self.bytes_out());
+        ds.field("requests", &self.requests());
+        ds.finish()
+    }
 }
-pub enum LaneStatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum LaneStatusOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct LaneStatus<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for LaneStatus<'a> {
-  type Inner = LaneStatus<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = LaneStatus<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> LaneStatus<'a> {
-  pub const VT_LANE: ::flatbuffers::VOffsetT = 4;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LEADER: ::flatbuffers::VOffsetT = 8;
-  pub const VT_IS_SERVING: ::flatbuffers::VOffsetT = 10;
-  pub const VT_MOVING_TO: ::flatbuffers::VOffsetT = 12;
-  pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_BEFORE: ::flatbuffers::VOffsetT = 16;
-  pub const VT_LOAD: ::flatbuffers::VOffsetT = 18;
-  pub const VT_ADDING: ::flatbuffers::VOffsetT = 20;
-  pub const VT_IS_ERASING: ::flatbuffers::VOffsetT = 22;
-  pub const VT_POOL: ::flatbuffers::VOffsetT = 24;
-  pub const VT_IS_GIVEN: ::flatbuffers::VOffsetT = 26;
-  pub const VT_SKIPPED: ::flatbuffers::VOffsetT = 28;
+    pub const VT_LANE: ::flatbuffers::VOffsetT = 4;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LEADER: ::flatbuffers::VOffsetT = 8;
+    pub const VT_IS_SERVING: ::flatbuffers::VOffsetT = 10;
+    pub const VT_MOVING_TO: ::flatbuffers::VOffsetT = 12;
+    pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_BEFORE: ::flatbuffers::VOffsetT = 16;
+    pub const VT_LOAD: ::flatbuffers::VOffsetT = 18;
+    pub const VT_ADDING: ::flatbuffers::VOffsetT = 20;
+    pub const VT_IS_ERASING: ::flatbuffers::VOffsetT = 22;
+    pub const VT_POOL: ::flatbuffers::VOffsetT = 24;
+    pub const VT_IS_GIVEN: ::flatbuffers::VOffsetT = 26;
+    pub const VT_SKIPPED: ::flatbuffers::VOffsetT = 28;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    LaneStatus { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args LaneStatusArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<LaneStatus<'bldr>> {
-    let mut builder = LaneStatusBuilder::new(_fbb);
-    builder.add_epoch(args.epoch);
-    builder.add_skipped(args.skipped);
-    if let Some(x) = args.pool { builder.add_pool(x); }
-    if let Some(x) = args.adding { builder.add_adding(x); }
-    if let Some(x) = args.load { builder.add_load(x); }
-    if let Some(x) = args.before { builder.add_before(x); }
-    if let Some(x) = args.replicas { builder.add_replicas(x); }
-    builder.add_moving_to(args.moving_to);
-    builder.add_leader(args.leader);
-    builder.add_lane(args.lane);
-    builder.add_is_given(args.is_given);
-    builder.add_is_erasing(args.is_erasing);
-    builder.add_is_serving(args.is_serving);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        LaneStatus { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args LaneStatusArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<LaneStatus<'bldr>> {
+        let mut builder = LaneStatusBuilder::new(_fbb);
+        builder.add_epoch(args.epoch);
+        builder.add_skipped(args.skipped);
+        if let Some(x) = args.pool { builder.add_pool(x); }
+        if let Some(x) = args.adding { builder.add_adding(x); }
+        if let Some(x) = args.load { builder.add_load(x); }
+        if let Some(x) = args.before { builder.add_before(x); }
+        if let Some(x) = args.replicas { builder.add_replicas(x); }
+        builder.add_moving_to(args.moving_to);
+        builder.add_leader(args.leader);
+        builder.add_lane(args.lane);
+        builder.add_is_given(args.is_given);
+        builder.add_is_erasing(args.is_erasing);
+        builder.add_is_serving(args.is_serving);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn lane(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(LaneStatus::VT_LANE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn epoch(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(LaneStatus::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn leader(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(LaneStatus::VT_LEADER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn is_serving(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(LaneStatus::VT_IS_SERVING, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn moving_to(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(LaneStatus::VT_MOVING_TO, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn replicas(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>(LaneStatus::VT_REPLICAS, None)}
-  }
-  #[inline]
-  pub fn before(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(LaneStatus::VT_BEFORE, None)}
-  }
-  #[inline]
-  pub fn load(&self) -> Option<LaneLoad<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<LaneLoad>>(LaneStatus::VT_LOAD, None)}
-  }
-  #[inline]
-  pub fn adding(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>(LaneStatus::VT_ADDING, None)}
-  }
-  #[inline]
-  pub fn is_erasing(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(LaneStatus::VT_IS_ERASING, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn pool(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(LaneStatus::VT_POOL, None)}
-  }
-  #[inline]
-  pub fn is_given(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(LaneStatus::VT_IS_GIVEN, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn skipped(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(LaneStatus::VT_SKIPPED, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn lane(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(LaneStatus::VT_LANE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(LaneStatus::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn leader(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(LaneStatus::VT_LEADER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn is_serving(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(LaneStatus::VT_IS_SERVING, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn moving_to(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(LaneStatus::VT_MOVING_TO, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replicas(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>(LaneStatus::VT_REPLICAS, None)}
+    }
+
+    #[inline]
+    pub fn before(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(LaneStatus::VT_BEFORE, None)}
+    }
+
+    #[inline]
+    pub fn load(&self) -> Option<LaneLoad<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<LaneLoad>>(LaneStatus::VT_LOAD, None)}
+    }
+
+    #[inline]
+    pub fn adding(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>(LaneStatus::VT_ADDING, None)}
+    }
+
+    #[inline]
+    pub fn is_erasing(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(LaneStatus::VT_IS_ERASING, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn pool(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(LaneStatus::VT_POOL, None)}
+    }
+
+    #[inline]
+    pub fn is_given(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(LaneStatus::VT_IS_GIVEN, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn skipped(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(LaneStatus::VT_SKIPPED, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for LaneStatus<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("lane", Self::VT_LANE, false)?
-     .visit_field::<u64>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u32>("leader", Self::VT_LEADER, false)?
-     .visit_field::<bool>("is_serving", Self::VT_IS_SERVING, false)?
-     .visit_field::<u32>("moving_to", Self::VT_MOVING_TO, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>("replicas", Self::VT_REPLICAS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("before", Self::VT_BEFORE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<LaneLoad>>("load", Self::VT_LOAD, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>("adding", Self::VT_ADDING, false)?
-     .visit_field::<bool>("is_erasing", Self::VT_IS_ERASING, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("pool", Self::VT_POOL, false)?
-     .visit_field::<bool>("is_given", Self::VT_IS_GIVEN, false)?
-     .visit_field::<u32>("skipped", Self::VT_SKIPPED, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("lane", Self::VT_LANE, false)?
+            .visit_field::<u64>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<u32>("leader", Self::VT_LEADER, false)?
+            .visit_field::<bool>("is_serving", Self::VT_IS_SERVING, false)?
+            .visit_field::<u32>("moving_to", Self::VT_MOVING_TO, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>("replicas", Self::VT_REPLICAS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("before", Self::VT_BEFORE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<LaneLoad>>("load", Self::VT_LOAD, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ReplicaStatus>>>>("adding", Self::VT_ADDING, false)?
+            .visit_field::<bool>("is_erasing", Self::VT_IS_ERASING, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("pool", Self::VT_POOL, false)?
+            .visit_field::<bool>("is_given", Self::VT_IS_GIVEN, false)?
+            .visit_field::<u32>("skipped", Self::VT_SKIPPED, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct LaneStatusArgs<'a> {
     pub lane: u32,
     pub epoch: u64,
@@ -1209,411 +1323,454 @@ pub struct LaneStatusArgs<'a> {
     pub is_given: bool,
     pub skipped: u32,
 }
+
 impl<'a> Default for LaneStatusArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    LaneStatusArgs {
-      lane: 0,
-      epoch: 0,
-      leader: 0,
-      is_serving: false,
-      moving_to: 0,
-      replicas: None,
-      before: None,
-      load: None,
-      adding: None,
-      is_erasing: false,
-      pool: None,
-      is_given: false,
-      skipped: 0,
+    #[inline]
+    fn default() -> Self {
+        LaneStatusArgs {
+            lane: 0,
+            epoch: 0,
+            leader: 0,
+            is_serving: false,
+            moving_to: 0,
+            replicas: None,
+            before: None,
+            load: None,
+            adding: None,
+            is_erasing: false,
+            pool: None,
+            is_given: false,
+            skipped: 0,
+        }
     }
-  }
 }
 
 pub struct LaneStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> LaneStatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_lane(&mut self, lane: u32) {
-    self.fbb_.push_slot::<u32>(LaneStatus::VT_LANE, lane, 0);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: u64) {
-    self.fbb_.push_slot::<u64>(LaneStatus::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_leader(&mut self, leader: u32) {
-    self.fbb_.push_slot::<u32>(LaneStatus::VT_LEADER, leader, 0);
-  }
-  #[inline]
-  pub fn add_is_serving(&mut self, is_serving: bool) {
-    self.fbb_.push_slot::<bool>(LaneStatus::VT_IS_SERVING, is_serving, false);
-  }
-  #[inline]
-  pub fn add_moving_to(&mut self, moving_to: u32) {
-    self.fbb_.push_slot::<u32>(LaneStatus::VT_MOVING_TO, moving_to, 0);
-  }
-  #[inline]
-  pub fn add_replicas(&mut self, replicas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ReplicaStatus<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_REPLICAS, replicas);
-  }
-  #[inline]
-  pub fn add_before(&mut self, before: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_BEFORE, before);
-  }
-  #[inline]
-  pub fn add_load(&mut self, load: ::flatbuffers::WIPOffset<LaneLoad<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<LaneLoad>>(LaneStatus::VT_LOAD, load);
-  }
-  #[inline]
-  pub fn add_adding(&mut self, adding: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ReplicaStatus<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_ADDING, adding);
-  }
-  #[inline]
-  pub fn add_is_erasing(&mut self, is_erasing: bool) {
-    self.fbb_.push_slot::<bool>(LaneStatus::VT_IS_ERASING, is_erasing, false);
-  }
-  #[inline]
-  pub fn add_pool(&mut self, pool: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_POOL, pool);
-  }
-  #[inline]
-  pub fn add_is_given(&mut self, is_given: bool) {
-    self.fbb_.push_slot::<bool>(LaneStatus::VT_IS_GIVEN, is_given, false);
-  }
-  #[inline]
-  pub fn add_skipped(&mut self, skipped: u32) {
-    self.fbb_.push_slot::<u32>(LaneStatus::VT_SKIPPED, skipped, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> LaneStatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    LaneStatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_lane(&mut self, lane: u32) {
+        self.fbb_.push_slot::<u32>(LaneStatus::VT_LANE, lane, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<LaneStatus<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: u64) {
+        self.fbb_.push_slot::<u64>(LaneStatus::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_leader(&mut self, leader: u32) {
+        self.fbb_.push_slot::<u32>(LaneStatus::VT_LEADER, leader, 0);
+    }
+
+    #[inline]
+    pub fn add_is_serving(&mut self, is_serving: bool) {
+        self.fbb_.push_slot::<bool>(LaneStatus::VT_IS_SERVING, is_serving, false);
+    }
+
+    #[inline]
+    pub fn add_moving_to(&mut self, moving_to: u32) {
+        self.fbb_.push_slot::<u32>(LaneStatus::VT_MOVING_TO, moving_to, 0);
+    }
+
+    #[inline]
+    pub fn add_replicas(&mut self, replicas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ReplicaStatus<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_REPLICAS, replicas);
+    }
+
+    #[inline]
+    pub fn add_before(&mut self, before: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_BEFORE, before);
+    }
+
+    #[inline]
+    pub fn add_load(&mut self, load: ::flatbuffers::WIPOffset<LaneLoad<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<LaneLoad>>(LaneStatus::VT_LOAD, load);
+    }
+
+    #[inline]
+    pub fn add_adding(&mut self, adding: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ReplicaStatus<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_ADDING, adding);
+    }
+
+    #[inline]
+    pub fn add_is_erasing(&mut self, is_erasing: bool) {
+        self.fbb_.push_slot::<bool>(LaneStatus::VT_IS_ERASING, is_erasing, false);
+    }
+
+    #[inline]
+    pub fn add_pool(&mut self, pool: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(LaneStatus::VT_POOL, pool);
+    }
+
+    #[inline]
+    pub fn add_is_given(&mut self, is_given: bool) {
+        self.fbb_.push_slot::<bool>(LaneStatus::VT_IS_GIVEN, is_given, false);
+    }
+
+    #[inline]
+    pub fn add_skipped(&mut self, skipped: u32) {
+        self.fbb_.push_slot::<u32>(LaneStatus::VT_SKIPPED, skipped, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> LaneStatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        LaneStatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<LaneStatus<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for LaneStatus<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("LaneStatus");
-      ds.field("lane", &self.lane());
-      ds.field("epoch", &self.epoch());
-      ds.field("leader", &self.leader());
-      ds.field("is_serving", &self.is_serving());
-      ds.field("moving_to", &self.moving_to());
-      ds.field("replicas", &self.replicas());
-      ds.field("before", &self.before());
-      ds.field("load", &self.load());
-      ds.field("adding", &self.adding());
-      ds.field("is_erasing", &self.is_erasing());
-      ds.field("pool", &self.pool());
-      ds.field("is_given", &self.is_given());
-      ds.field("skipped", &self.skipped());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("LaneStatus");
+        ds.field("lane", &self.lane());
+        ds.field("epoch", &self.epoch());
+        ds.field("leader", &self.leader());
+        ds.field("is_serving", &self.is_serving());
+        ds.field("moving_to", &self.moving_to());
+        ds.field("replicas", &self.replicas());
+        ds.field("before", &self.before());
+        ds.field("load", &self.load());
+        ds.field("adding", &self.adding());
+        ds.field("is_erasing", &self.is_erasing());
+        ds.field("pool", &self.pool());
+        ds.field("is_given", &self.is_given());
+        ds.field("skipped", &self.skipped());
+        ds.finish()
+    }
 }
-pub enum HealingStatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum HealingStatusOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct HealingStatus<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for HealingStatus<'a> {
-  type Inner = HealingStatus<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = HealingStatus<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> HealingStatus<'a> {
-  pub const VT_STATE: ::flatbuffers::VOffsetT = 4;
-  pub const VT_REPLICAS_LOST: ::flatbuffers::VOffsetT = 6;
-  pub const VT_WAIT_MS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_STATE: ::flatbuffers::VOffsetT = 4;
+    pub const VT_REPLICAS_LOST: ::flatbuffers::VOffsetT = 6;
+    pub const VT_WAIT_MS: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    HealingStatus { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args HealingStatusArgs
-  ) -> ::flatbuffers::WIPOffset<HealingStatus<'bldr>> {
-    let mut builder = HealingStatusBuilder::new(_fbb);
-    builder.add_wait_ms(args.wait_ms);
-    builder.add_replicas_lost(args.replicas_lost);
-    builder.add_state(args.state);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        HealingStatus { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args HealingStatusArgs
+    ) -> ::flatbuffers::WIPOffset<HealingStatus<'bldr>> {
+        let mut builder = HealingStatusBuilder::new(_fbb);
+        builder.add_wait_ms(args.wait_ms);
+        builder.add_replicas_lost(args.replicas_lost);
+        builder.add_state(args.state);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn state(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(HealingStatus::VT_STATE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn replicas_lost(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(HealingStatus::VT_REPLICAS_LOST, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn wait_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(HealingStatus::VT_WAIT_MS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn state(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(HealingStatus::VT_STATE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replicas_lost(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(HealingStatus::VT_REPLICAS_LOST, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn wait_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(HealingStatus::VT_WAIT_MS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for HealingStatus<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u8>("state", Self::VT_STATE, false)?
-     .visit_field::<u32>("replicas_lost", Self::VT_REPLICAS_LOST, false)?
-     .visit_field::<u64>("wait_ms", Self::VT_WAIT_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u8>("state", Self::VT_STATE, false)?
+            .visit_field::<u32>("replicas_lost", Self::VT_REPLICAS_LOST, false)?
+            .visit_field::<u64>("wait_ms", Self::VT_WAIT_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct HealingStatusArgs {
     pub state: u8,
     pub replicas_lost: u32,
     pub wait_ms: u64,
 }
+
 impl<'a> Default for HealingStatusArgs {
-  #[inline]
-  fn default() -> Self {
-    HealingStatusArgs {
-      state: 0,
-      replicas_lost: 0,
-      wait_ms: 0,
+    #[inline]
+    fn default() -> Self {
+        HealingStatusArgs {
+            state: 0,
+            replicas_lost: 0,
+            wait_ms: 0,
+        }
     }
-  }
 }
 
 pub struct HealingStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HealingStatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_state(&mut self, state: u8) {
-    self.fbb_.push_slot::<u8>(HealingStatus::VT_STATE, state, 0);
-  }
-  #[inline]
-  pub fn add_replicas_lost(&mut self, replicas_lost: u32) {
-    self.fbb_.push_slot::<u32>(HealingStatus::VT_REPLICAS_LOST, replicas_lost, 0);
-  }
-  #[inline]
-  pub fn add_wait_ms(&mut self, wait_ms: u64) {
-    self.fbb_.push_slot::<u64>(HealingStatus::VT_WAIT_MS, wait_ms, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealingStatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    HealingStatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_state(&mut self, state: u8) {
+        self.fbb_.push_slot::<u8>(HealingStatus::VT_STATE, state, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<HealingStatus<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_replicas_lost(&mut self, replicas_lost: u32) {
+        self.fbb_.push_slot::<u32>(HealingStatus::VT_REPLICAS_LOST, replicas_lost, 0);
+    }
+
+    #[inline]
+    pub fn add_wait_ms(&mut self, wait_ms: u64) {
+        self.fbb_.push_slot::<u64>(HealingStatus::VT_WAIT_MS, wait_ms, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealingStatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        HealingStatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<HealingStatus<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for HealingStatus<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("HealingStatus");
-      ds.field("state", &self.state());
-      ds.field("replicas_lost", &self.replicas_lost());
-      ds.field("wait_ms", &self.wait_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("HealingStatus");
+        ds.field("state", &self.state());
+        ds.field("replicas_lost", &self.replicas_lost());
+        ds.field("wait_ms", &self.wait_ms());
+        ds.finish()
+    }
 }
-pub enum ClusterStatusReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum ClusterStatusReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct ClusterStatusReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for ClusterStatusReply<'a> {
-  type Inner = ClusterStatusReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = ClusterStatusReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> ClusterStatusReply<'a> {
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ME: ::flatbuffers::VOffsetT = 6;
-  pub const VT_METADATA_LEADER: ::flatbuffers::VOffsetT = 8;
-  pub const VT_BROKERS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_LANES: ::flatbuffers::VOffsetT = 12;
-  pub const VT_VOTERS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_LEARNERS: ::flatbuffers::VOffsetT = 16;
-  pub const VT_HAS_MORE_LANES: ::flatbuffers::VOffsetT = 18;
-  pub const VT_REPLICAS_WANTED: ::flatbuffers::VOffsetT = 20;
-  pub const VT_COPY_BYTES_PER_SECOND: ::flatbuffers::VOffsetT = 22;
-  pub const VT_CLUSTER_VERSION: ::flatbuffers::VOffsetT = 24;
-  pub const VT_HEALING: ::flatbuffers::VOffsetT = 26;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ME: ::flatbuffers::VOffsetT = 6;
+    pub const VT_METADATA_LEADER: ::flatbuffers::VOffsetT = 8;
+    pub const VT_BROKERS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_LANES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_VOTERS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_LEARNERS: ::flatbuffers::VOffsetT = 16;
+    pub const VT_HAS_MORE_LANES: ::flatbuffers::VOffsetT = 18;
+    pub const VT_REPLICAS_WANTED: ::flatbuffers::VOffsetT = 20;
+    pub const VT_COPY_BYTES_PER_SECOND: ::flatbuffers::VOffsetT = 22;
+    pub const VT_CLUSTER_VERSION: ::flatbuffers::VOffsetT = 24;
+    pub const VT_HEALING: ::flatbuffers::VOffsetT = 26;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    ClusterStatusReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ClusterStatusReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<ClusterStatusReply<'bldr>> {
-    let mut builder = ClusterStatusReplyBuilder::new(_fbb);
-    builder.add_copy_bytes_per_second(args.copy_bytes_per_second);
-    builder.add_version(args.version);
-    if let Some(x) = args.healing { builder.add_healing(x); }
-    if let Some(x) = args.learners { builder.add_learners(x); }
-    if let Some(x) = args.voters { builder.add_voters(x); }
-    if let Some(x) = args.lanes { builder.add_lanes(x); }
-    if let Some(x) = args.brokers { builder.add_brokers(x); }
-    builder.add_metadata_leader(args.metadata_leader);
-    builder.add_me(args.me);
-    builder.add_cluster_version(args.cluster_version);
-    builder.add_replicas_wanted(args.replicas_wanted);
-    builder.add_has_more_lanes(args.has_more_lanes);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        ClusterStatusReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ClusterStatusReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<ClusterStatusReply<'bldr>> {
+        let mut builder = ClusterStatusReplyBuilder::new(_fbb);
+        builder.add_copy_bytes_per_second(args.copy_bytes_per_second);
+        builder.add_version(args.version);
+        if let Some(x) = args.healing { builder.add_healing(x); }
+        if let Some(x) = args.learners { builder.add_learners(x); }
+        if let Some(x) = args.voters { builder.add_voters(x); }
+        if let Some(x) = args.lanes { builder.add_lanes(x); }
+        if let Some(x) = args.brokers { builder.add_brokers(x); }
+        builder.add_metadata_leader(args.metadata_leader);
+        builder.add_me(args.me);
+        builder.add_cluster_version(args.cluster_version);
+        builder.add_replicas_wanted(args.replicas_wanted);
+        builder.add_has_more_lanes(args.has_more_lanes);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(ClusterStatusReply::VT_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn me(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_ME, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn metadata_leader(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_METADATA_LEADER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn brokers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<BrokerStatus<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<BrokerStatus>>>>(ClusterStatusReply::VT_BROKERS, None)}
-  }
-  #[inline]
-  pub fn lanes(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<LaneStatus<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<LaneStatus>>>>(ClusterStatusReply::VT_LANES, None)}
-  }
-  #[inline]
-  pub fn voters(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(ClusterStatusReply::VT_VOTERS, None)}
-  }
-  #[inline]
-  pub fn learners(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(ClusterStatusReply::VT_LEARNERS, None)}
-  }
-  #[inline]
-  pub fn has_more_lanes(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(ClusterStatusReply::VT_HAS_MORE_LANES, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn replicas_wanted(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(ClusterStatusReply::VT_REPLICAS_WANTED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn copy_bytes_per_second(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(ClusterStatusReply::VT_COPY_BYTES_PER_SECOND, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn cluster_version(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(ClusterStatusReply::VT_CLUSTER_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn healing(&self) -> Option<HealingStatus<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<HealingStatus>>(ClusterStatusReply::VT_HEALING, None)}
-  }
+    #[inline]
+    pub fn version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(ClusterStatusReply::VT_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn me(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_ME, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn metadata_leader(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(ClusterStatusReply::VT_METADATA_LEADER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn brokers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<BrokerStatus<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<BrokerStatus>>>>(ClusterStatusReply::VT_BROKERS, None)}
+    }
+
+    #[inline]
+    pub fn lanes(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<LaneStatus<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<LaneStatus>>>>(ClusterStatusReply::VT_LANES, None)}
+    }
+
+    #[inline]
+    pub fn voters(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(ClusterStatusReply::VT_VOTERS, None)}
+    }
+
+    #[inline]
+    pub fn learners(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(ClusterStatusReply::VT_LEARNERS, None)}
+    }
+
+    #[inline]
+    pub fn has_more_lanes(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(ClusterStatusReply::VT_HAS_MORE_LANES, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replicas_wanted(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(ClusterStatusReply::VT_REPLICAS_WANTED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn copy_bytes_per_second(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(ClusterStatusReply::VT_COPY_BYTES_PER_SECOND, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn cluster_version(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(ClusterStatusReply::VT_CLUSTER_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn healing(&self) -> Option<HealingStatus<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<HealingStatus>>(ClusterStatusReply::VT_HEALING, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for ClusterStatusReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .visit_field::<u32>("me", Self::VT_ME, false)?
-     .visit_field::<u32>("metadata_leader", Self::VT_METADATA_LEADER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<BrokerStatus>>>>("brokers", Self::VT_BROKERS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<LaneStatus>>>>("lanes", Self::VT_LANES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("voters", Self::VT_VOTERS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("learners", Self::VT_LEARNERS, false)?
-     .visit_field::<bool>("has_more_lanes", Self::VT_HAS_MORE_LANES, false)?
-     .visit_field::<u8>("replicas_wanted", Self::VT_REPLICAS_WANTED, false)?
-     .visit_field::<u64>("copy_bytes_per_second", Self::VT_COPY_BYTES_PER_SECOND, false)?
-     .visit_field::<u16>("cluster_version", Self::VT_CLUSTER_VERSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<HealingStatus>>("healing", Self::VT_HEALING, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("version", Self::VT_VERSION, false)?
+            .visit_field::<u32>("me", Self::VT_ME, false)?
+            .visit_field::<u32>("metadata_leader", Self::VT_METADATA_LEADER, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<BrokerStatus>>>>("brokers", Self::VT_BROKERS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<LaneStatus>>>>("lanes", Self::VT_LANES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("voters", Self::VT_VOTERS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("learners", Self::VT_LEARNERS, false)?
+            .visit_field::<bool>("has_more_lanes", Self::VT_HAS_MORE_LANES, false)?
+            .visit_field::<u8>("replicas_wanted", Self::VT_REPLICAS_WANTED, false)?
+            .visit_field::<u64>("copy_bytes_per_second", Self::VT_COPY_BYTES_PER_SECOND, false)?
+            .visit_field::<u16>("cluster_version", Self::VT_CLUSTER_VERSION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<HealingStatus>>("healing", Self::VT_HEALING, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ClusterStatusReplyArgs<'a> {
     pub version: u64,
     pub me: u32,
@@ -1628,235 +1785,261 @@ pub struct ClusterStatusReplyArgs<'a> {
     pub cluster_version: u16,
     pub healing: Option<::flatbuffers::WIPOffset<HealingStatus<'a>>>,
 }
+
 impl<'a> Default for ClusterStatusReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    ClusterStatusReplyArgs {
-      version: 0,
-      me: 0,
-      metadata_leader: 0,
-      brokers: None,
-      lanes: None,
-      voters: None,
-      learners: None,
-      has_more_lanes: false,
-      replicas_wanted: 0,
-      copy_bytes_per_second: 0,
-      cluster_version: 0,
-      healing: None,
+    #[inline]
+    fn default() -> Self {
+        ClusterStatusReplyArgs {
+            version: 0,
+            me: 0,
+            metadata_leader: 0,
+            brokers: None,
+            lanes: None,
+            voters: None,
+            learners: None,
+            has_more_lanes: false,
+            replicas_wanted: 0,
+            copy_bytes_per_second: 0,
+            cluster_version: 0,
+            healing: None,
+        }
     }
-  }
 }
 
 pub struct ClusterStatusReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClusterStatusReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_version(&mut self, version: u64) {
-    self.fbb_.push_slot::<u64>(ClusterStatusReply::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn add_me(&mut self, me: u32) {
-    self.fbb_.push_slot::<u32>(ClusterStatusReply::VT_ME, me, 0);
-  }
-  #[inline]
-  pub fn add_metadata_leader(&mut self, metadata_leader: u32) {
-    self.fbb_.push_slot::<u32>(ClusterStatusReply::VT_METADATA_LEADER, metadata_leader, 0);
-  }
-  #[inline]
-  pub fn add_brokers(&mut self, brokers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<BrokerStatus<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_BROKERS, brokers);
-  }
-  #[inline]
-  pub fn add_lanes(&mut self, lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<LaneStatus<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_LANES, lanes);
-  }
-  #[inline]
-  pub fn add_voters(&mut self, voters: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_VOTERS, voters);
-  }
-  #[inline]
-  pub fn add_learners(&mut self, learners: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_LEARNERS, learners);
-  }
-  #[inline]
-  pub fn add_has_more_lanes(&mut self, has_more_lanes: bool) {
-    self.fbb_.push_slot::<bool>(ClusterStatusReply::VT_HAS_MORE_LANES, has_more_lanes, false);
-  }
-  #[inline]
-  pub fn add_replicas_wanted(&mut self, replicas_wanted: u8) {
-    self.fbb_.push_slot::<u8>(ClusterStatusReply::VT_REPLICAS_WANTED, replicas_wanted, 0);
-  }
-  #[inline]
-  pub fn add_copy_bytes_per_second(&mut self, copy_bytes_per_second: u64) {
-    self.fbb_.push_slot::<u64>(ClusterStatusReply::VT_COPY_BYTES_PER_SECOND, copy_bytes_per_second, 0);
-  }
-  #[inline]
-  pub fn add_cluster_version(&mut self, cluster_version: u16) {
-    self.fbb_.push_slot::<u16>(ClusterStatusReply::VT_CLUSTER_VERSION, cluster_version, 0);
-  }
-  #[inline]
-  pub fn add_healing(&mut self, healing: ::flatbuffers::WIPOffset<HealingStatus<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<HealingStatus>>(ClusterStatusReply::VT_HEALING, healing);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterStatusReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ClusterStatusReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_version(&mut self, version: u64) {
+        self.fbb_.push_slot::<u64>(ClusterStatusReply::VT_VERSION, version, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<ClusterStatusReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_me(&mut self, me: u32) {
+        self.fbb_.push_slot::<u32>(ClusterStatusReply::VT_ME, me, 0);
+    }
+
+    #[inline]
+    pub fn add_metadata_leader(&mut self, metadata_leader: u32) {
+        self.fbb_.push_slot::<u32>(ClusterStatusReply::VT_METADATA_LEADER, metadata_leader, 0);
+    }
+
+    #[inline]
+    pub fn add_brokers(&mut self, brokers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<BrokerStatus<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_BROKERS, brokers);
+    }
+
+    #[inline]
+    pub fn add_lanes(&mut self, lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<LaneStatus<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_LANES, lanes);
+    }
+
+    #[inline]
+    pub fn add_voters(&mut self, voters: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_VOTERS, voters);
+    }
+
+    #[inline]
+    pub fn add_learners(&mut self, learners: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClusterStatusReply::VT_LEARNERS, learners);
+    }
+
+    #[inline]
+    pub fn add_has_more_lanes(&mut self, has_more_lanes: bool) {
+        self.fbb_.push_slot::<bool>(ClusterStatusReply::VT_HAS_MORE_LANES, has_more_lanes, false);
+    }
+
+    #[inline]
+    pub fn add_replicas_wanted(&mut self, replicas_wanted: u8) {
+        self.fbb_.push_slot::<u8>(ClusterStatusReply::VT_REPLICAS_WANTED, replicas_wanted, 0);
+    }
+
+    #[inline]
+    pub fn add_copy_bytes_per_second(&mut self, copy_bytes_per_second: u64) {
+        self.fbb_.push_slot::<u64>(ClusterStatusReply::VT_COPY_BYTES_PER_SECOND, copy_bytes_per_second, 0);
+    }
+
+    #[inline]
+    pub fn add_cluster_version(&mut self, cluster_version: u16) {
+        self.fbb_.push_slot::<u16>(ClusterStatusReply::VT_CLUSTER_VERSION, cluster_version, 0);
+    }
+
+    #[inline]
+    pub fn add_healing(&mut self, healing: ::flatbuffers::WIPOffset<HealingStatus<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<HealingStatus>>(ClusterStatusReply::VT_HEALING, healing);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClusterStatusReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ClusterStatusReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<ClusterStatusReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for ClusterStatusReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("ClusterStatusReply");
-      ds.field("version", &self.version());
-      ds.field("me", &self.me());
-      ds.field("metadata_leader", &self.metadata_leader());
-      ds.field("brokers", &self.brokers());
-      ds.field("lanes", &self.lanes());
-      ds.field("voters", &self.voters());
-      ds.field("learners", &self.learners());
-      ds.field("has_more_lanes", &self.has_more_lanes());
-      ds.field("replicas_wanted", &self.replicas_wanted());
-      ds.field("copy_bytes_per_second", &self.copy_bytes_per_second());
-      ds.field("cluster_version", &self.cluster_version());
-      ds.field("healing", &self.healing());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("ClusterStatusReply");
+        ds.field("version", &self.version());
+        ds.field("me", &self.me());
+        ds.field("metadata_leader", &self.metadata_leader());
+        ds.field("brokers", &self.brokers());
+        ds.field("lanes", &self.lanes());
+        ds.field("voters", &self.voters());
+        ds.field("learners", &self.learners());
+        ds.field("has_more_lanes", &self.has_more_lanes());
+        ds.field("replicas_wanted", &self.replicas_wanted());
+        ds.field("copy_bytes_per_second", &self.copy_bytes_per_second());
+        ds.field("cluster_version", &self.cluster_version());
+        ds.field("healing", &self.healing());
+        ds.finish()
+    }
 }
-pub enum OperateOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum OperateOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct Operate<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Operate<'a> {
-  type Inner = Operate<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Operate<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Operate<'a> {
-  pub const VT_OPERATION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_LANE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_BROKER: ::flatbuffers::VOffsetT = 8;
-  pub const VT_CHECK_ONLY: ::flatbuffers::VOffsetT = 10;
-  pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 12;
-  pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_VALUE: ::flatbuffers::VOffsetT = 16;
-  pub const VT_LANES: ::flatbuffers::VOffsetT = 18;
+    pub const VT_OPERATION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_LANE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_BROKER: ::flatbuffers::VOffsetT = 8;
+    pub const VT_CHECK_ONLY: ::flatbuffers::VOffsetT = 10;
+    pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_VALUE: ::flatbuffers::VOffsetT = 16;
+    pub const VT_LANES: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Operate { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args OperateArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Operate<'bldr>> {
-    let mut builder = OperateBuilder::new(_fbb);
-    builder.add_value(args.value);
-    if let Some(x) = args.lanes { builder.add_lanes(x); }
-    if let Some(x) = args.replicas { builder.add_replicas(x); }
-    builder.add_timeout_ms(args.timeout_ms);
-    builder.add_broker(args.broker);
-    builder.add_lane(args.lane);
-    builder.add_check_only(args.check_only);
-    builder.add_operation(args.operation);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Operate { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args OperateArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Operate<'bldr>> {
+        let mut builder = OperateBuilder::new(_fbb);
+        builder.add_value(args.value);
+        if let Some(x) = args.lanes { builder.add_lanes(x); }
+        if let Some(x) = args.replicas { builder.add_replicas(x); }
+        builder.add_timeout_ms(args.timeout_ms);
+        builder.add_broker(args.broker);
+        builder.add_lane(args.lane);
+        builder.add_check_only(args.check_only);
+        builder.add_operation(args.operation);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn operation(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(Operate::VT_OPERATION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lane(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(Operate::VT_LANE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn broker(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(Operate::VT_BROKER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn check_only(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(Operate::VT_CHECK_ONLY, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(Operate::VT_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn replicas(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Operate::VT_REPLICAS, None)}
-  }
-  #[inline]
-  pub fn value(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(Operate::VT_VALUE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lanes(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Operate::VT_LANES, None)}
-  }
+    #[inline]
+    pub fn operation(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(Operate::VT_OPERATION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lane(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(Operate::VT_LANE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn broker(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(Operate::VT_BROKER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn check_only(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(Operate::VT_CHECK_ONLY, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(Operate::VT_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replicas(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Operate::VT_REPLICAS, None)}
+    }
+
+    #[inline]
+    pub fn value(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(Operate::VT_VALUE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lanes(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(Operate::VT_LANES, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Operate<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u8>("operation", Self::VT_OPERATION, false)?
-     .visit_field::<u32>("lane", Self::VT_LANE, false)?
-     .visit_field::<u32>("broker", Self::VT_BROKER, false)?
-     .visit_field::<bool>("check_only", Self::VT_CHECK_ONLY, false)?
-     .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("replicas", Self::VT_REPLICAS, false)?
-     .visit_field::<u64>("value", Self::VT_VALUE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("lanes", Self::VT_LANES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u8>("operation", Self::VT_OPERATION, false)?
+            .visit_field::<u32>("lane", Self::VT_LANE, false)?
+            .visit_field::<u32>("broker", Self::VT_BROKER, false)?
+            .visit_field::<bool>("check_only", Self::VT_CHECK_ONLY, false)?
+            .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("replicas", Self::VT_REPLICAS, false)?
+            .visit_field::<u64>("value", Self::VT_VALUE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("lanes", Self::VT_LANES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct OperateArgs<'a> {
     pub operation: u8,
     pub lane: u32,
@@ -1867,181 +2050,200 @@ pub struct OperateArgs<'a> {
     pub value: u64,
     pub lanes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
 }
+
 impl<'a> Default for OperateArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    OperateArgs {
-      operation: 0,
-      lane: 0,
-      broker: 0,
-      check_only: false,
-      timeout_ms: 0,
-      replicas: None,
-      value: 0,
-      lanes: None,
+    #[inline]
+    fn default() -> Self {
+        OperateArgs {
+            operation: 0,
+            lane: 0,
+            broker: 0,
+            check_only: false,
+            timeout_ms: 0,
+            replicas: None,
+            value: 0,
+            lanes: None,
+        }
     }
-  }
 }
 
 pub struct OperateBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> OperateBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_operation(&mut self, operation: u8) {
-    self.fbb_.push_slot::<u8>(Operate::VT_OPERATION, operation, 0);
-  }
-  #[inline]
-  pub fn add_lane(&mut self, lane: u32) {
-    self.fbb_.push_slot::<u32>(Operate::VT_LANE, lane, 0);
-  }
-  #[inline]
-  pub fn add_broker(&mut self, broker: u32) {
-    self.fbb_.push_slot::<u32>(Operate::VT_BROKER, broker, 0);
-  }
-  #[inline]
-  pub fn add_check_only(&mut self, check_only: bool) {
-    self.fbb_.push_slot::<bool>(Operate::VT_CHECK_ONLY, check_only, false);
-  }
-  #[inline]
-  pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(Operate::VT_TIMEOUT_MS, timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_replicas(&mut self, replicas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Operate::VT_REPLICAS, replicas);
-  }
-  #[inline]
-  pub fn add_value(&mut self, value: u64) {
-    self.fbb_.push_slot::<u64>(Operate::VT_VALUE, value, 0);
-  }
-  #[inline]
-  pub fn add_lanes(&mut self, lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Operate::VT_LANES, lanes);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OperateBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    OperateBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_operation(&mut self, operation: u8) {
+        self.fbb_.push_slot::<u8>(Operate::VT_OPERATION, operation, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Operate<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_lane(&mut self, lane: u32) {
+        self.fbb_.push_slot::<u32>(Operate::VT_LANE, lane, 0);
+    }
+
+    #[inline]
+    pub fn add_broker(&mut self, broker: u32) {
+        self.fbb_.push_slot::<u32>(Operate::VT_BROKER, broker, 0);
+    }
+
+    #[inline]
+    pub fn add_check_only(&mut self, check_only: bool) {
+        self.fbb_.push_slot::<bool>(Operate::VT_CHECK_ONLY, check_only, false);
+    }
+
+    #[inline]
+    pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(Operate::VT_TIMEOUT_MS, timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_replicas(&mut self, replicas: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Operate::VT_REPLICAS, replicas);
+    }
+
+    #[inline]
+    pub fn add_value(&mut self, value: u64) {
+        self.fbb_.push_slot::<u64>(Operate::VT_VALUE, value, 0);
+    }
+
+    #[inline]
+    pub fn add_lanes(&mut self, lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Operate::VT_LANES, lanes);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OperateBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        OperateBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Operate<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Operate<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Operate");
-      ds.field("operation", &self.operation());
-      ds.field("lane", &self.lane());
-      ds.field("broker", &self.broker());
-      ds.field("check_only", &self.check_only());
-      ds.field("timeout_ms", &self.timeout_ms());
-      ds.field("replicas", &self.replicas());
-      ds.field("value", &self.value());
-      ds.field("lanes", &self.lanes());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Operate");
+        ds.field("operation", &self.operation());
+        ds.field("lane", &self.lane());
+        ds.field("broker", &self.broker());
+        ds.field("check_only", &self.check_only());
+        ds.field("timeout_ms", &self.timeout_ms());
+        ds.field("replicas", &self.replicas());
+        ds.field("value", &self.value());
+        ds.field("lanes", &self.lanes());
+        ds.finish()
+    }
 }
-pub enum OperateReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum OperateReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct OperateReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for OperateReply<'a> {
-  type Inner = OperateReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = OperateReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> OperateReply<'a> {
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_OBSTACLE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LANE: ::flatbuffers::VOffsetT = 8;
-  pub const VT_BROKER: ::flatbuffers::VOffsetT = 10;
-  pub const VT_ENTRIES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_OBSTACLE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LANE: ::flatbuffers::VOffsetT = 8;
+    pub const VT_BROKER: ::flatbuffers::VOffsetT = 10;
+    pub const VT_ENTRIES: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    OperateReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args OperateReplyArgs
-  ) -> ::flatbuffers::WIPOffset<OperateReply<'bldr>> {
-    let mut builder = OperateReplyBuilder::new(_fbb);
-    builder.add_entries(args.entries);
-    builder.add_version(args.version);
-    builder.add_broker(args.broker);
-    builder.add_lane(args.lane);
-    builder.add_obstacle(args.obstacle);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        OperateReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args OperateReplyArgs
+    ) -> ::flatbuffers::WIPOffset<OperateReply<'bldr>> {
+        let mut builder = OperateReplyBuilder::new(_fbb);
+        builder.add_entries(args.entries);
+        builder.add_version(args.version);
+        builder.add_broker(args.broker);
+        builder.add_lane(args.lane);
+        builder.add_obstacle(args.obstacle);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(OperateReply::VT_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn obstacle(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(OperateReply::VT_OBSTACLE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lane(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(OperateReply::VT_LANE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn broker(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(OperateReply::VT_BROKER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn entries(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(OperateReply::VT_ENTRIES, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(OperateReply::VT_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn obstacle(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(OperateReply::VT_OBSTACLE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lane(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(OperateReply::VT_LANE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn broker(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(OperateReply::VT_BROKER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn entries(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(OperateReply::VT_ENTRIES, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for OperateReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .visit_field::<u8>("obstacle", Self::VT_OBSTACLE, false)?
-     .visit_field::<u32>("lane", Self::VT_LANE, false)?
-     .visit_field::<u32>("broker", Self::VT_BROKER, false)?
-     .visit_field::<u64>("entries", Self::VT_ENTRIES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("version", Self::VT_VERSION, false)?
+            .visit_field::<u8>("obstacle", Self::VT_OBSTACLE, false)?
+            .visit_field::<u32>("lane", Self::VT_LANE, false)?
+            .visit_field::<u32>("broker", Self::VT_BROKER, false)?
+            .visit_field::<u64>("entries", Self::VT_ENTRIES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct OperateReplyArgs {
     pub version: u64,
     pub obstacle: u8,
@@ -2049,67 +2251,75 @@ pub struct OperateReplyArgs {
     pub broker: u32,
     pub entries: u64,
 }
+
 impl<'a> Default for OperateReplyArgs {
-  #[inline]
-  fn default() -> Self {
-    OperateReplyArgs {
-      version: 0,
-      obstacle: 0,
-      lane: 0,
-      broker: 0,
-      entries: 0,
+    #[inline]
+    fn default() -> Self {
+        OperateReplyArgs {
+            version: 0,
+            obstacle: 0,
+            lane: 0,
+            broker: 0,
+            entries: 0,
+        }
     }
-  }
 }
 
 pub struct OperateReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> OperateReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_version(&mut self, version: u64) {
-    self.fbb_.push_slot::<u64>(OperateReply::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn add_obstacle(&mut self, obstacle: u8) {
-    self.fbb_.push_slot::<u8>(OperateReply::VT_OBSTACLE, obstacle, 0);
-  }
-  #[inline]
-  pub fn add_lane(&mut self, lane: u32) {
-    self.fbb_.push_slot::<u32>(OperateReply::VT_LANE, lane, 0);
-  }
-  #[inline]
-  pub fn add_broker(&mut self, broker: u32) {
-    self.fbb_.push_slot::<u32>(OperateReply::VT_BROKER, broker, 0);
-  }
-  #[inline]
-  pub fn add_entries(&mut self, entries: u64) {
-    self.fbb_.push_slot::<u64>(OperateReply::VT_ENTRIES, entries, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OperateReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    OperateReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_version(&mut self, version: u64) {
+        self.fbb_.push_slot::<u64>(OperateReply::VT_VERSION, version, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<OperateReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_obstacle(&mut self, obstacle: u8) {
+        self.fbb_.push_slot::<u8>(OperateReply::VT_OBSTACLE, obstacle, 0);
+    }
+
+    #[inline]
+    pub fn add_lane(&mut self, lane: u32) {
+        self.fbb_.push_slot::<u32>(OperateReply::VT_LANE, lane, 0);
+    }
+
+    #[inline]
+    pub fn add_broker(&mut self, broker: u32) {
+        self.fbb_.push_slot::<u32>(OperateReply::VT_BROKER, broker, 0);
+    }
+
+    #[inline]
+    pub fn add_entries(&mut self, entries: u64) {
+        self.fbb_.push_slot::<u64>(OperateReply::VT_ENTRIES, entries, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> OperateReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        OperateReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<OperateReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for OperateReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("OperateReply");
-      ds.field("version", &self.version());
-      ds.field("obstacle", &self.obstacle());
-      ds.field("lane", &self.lane());
-      ds.field("broker", &self.broker());
-      ds.field("entries", &self.entries());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("OperateReply");
+        ds.field("version", &self.version());
+        ds.field("obstacle", &self.obstacle());
+        ds.field("lane", &self.lane());
+        ds.field("broker", &self.broker());
+        ds.field("entries", &self.entries());
+        ds.finish()
+    }
 }

@@ -2,213 +2,229 @@
 // @generated
 extern crate alloc;
 
-
 pub enum SubscriptionOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct Subscription<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Subscription<'a> {
-  type Inner = Subscription<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Subscription<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Subscription<'a> {
-  pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_PATTERN: ::flatbuffers::VOffsetT = 6;
+    pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PATTERN: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Subscription { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args SubscriptionArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Subscription<'bldr>> {
-    let mut builder = SubscriptionBuilder::new(_fbb);
-    if let Some(x) = args.pattern { builder.add_pattern(x); }
-    if let Some(x) = args.topics { builder.add_topics(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Subscription { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args SubscriptionArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Subscription<'bldr>> {
+        let mut builder = SubscriptionBuilder::new(_fbb);
+        if let Some(x) = args.pattern { builder.add_pattern(x); }
+        if let Some(x) = args.topics { builder.add_topics(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(Subscription::VT_TOPICS, None)}
-  }
-  #[inline]
-  pub fn pattern(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Subscription::VT_PATTERN, None)}
-  }
+    #[inline]
+    pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(Subscription::VT_TOPICS, None)}
+    }
+
+    #[inline]
+    pub fn pattern(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Subscription::VT_PATTERN, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Subscription<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("topics", Self::VT_TOPICS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("pattern", Self::VT_PATTERN, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("topics", Self::VT_TOPICS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("pattern", Self::VT_PATTERN, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct SubscriptionArgs<'a> {
     pub topics: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
     pub pattern: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for SubscriptionArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    SubscriptionArgs {
-      topics: None,
-      pattern: None,
+    #[inline]
+    fn default() -> Self {
+        SubscriptionArgs {
+            topics: None,
+            pattern: None,
+        }
     }
-  }
 }
 
 pub struct SubscriptionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SubscriptionBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Subscription::VT_TOPICS, topics);
-  }
-  #[inline]
-  pub fn add_pattern(&mut self, pattern: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Subscription::VT_PATTERN, pattern);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SubscriptionBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    SubscriptionBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Subscription::VT_TOPICS, topics);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Subscription<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_pattern(&mut self, pattern: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Subscription::VT_PATTERN, pattern);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SubscriptionBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        SubscriptionBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Subscription<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Subscription<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Subscription");
-      ds.field("topics", &self.topics());
-      ds.field("pattern", &self.pattern());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Subscription");
+        ds.field("topics", &self.topics());
+        ds.field("pattern", &self.pattern());
+        ds.finish()
+    }
 }
-pub enum CommittedOffsetOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum CommittedOffsetOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct CommittedOffset<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for CommittedOffset<'a> {
-  type Inner = CommittedOffset<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = CommittedOffset<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> CommittedOffset<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_OFFSET: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LEADER_EPOCH: ::flatbuffers::VOffsetT = 8;
-  pub const VT_TEXT: ::flatbuffers::VOffsetT = 10;
-  pub const VT_LOST: ::flatbuffers::VOffsetT = 12;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_OFFSET: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LEADER_EPOCH: ::flatbuffers::VOffsetT = 8;
+    pub const VT_TEXT: ::flatbuffers::VOffsetT = 10;
+    pub const VT_LOST: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    CommittedOffset { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args CommittedOffsetArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<CommittedOffset<'bldr>> {
-    let mut builder = CommittedOffsetBuilder::new(_fbb);
-    builder.add_lost(args.lost);
-    builder.add_leader_epoch(args.leader_epoch);
-    builder.add_offset(args.offset);
-    if let Some(x) = args.text { builder.add_text(x); }
-    builder.add_partition(args.partition);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        CommittedOffset { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args CommittedOffsetArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<CommittedOffset<'bldr>> {
+        let mut builder = CommittedOffsetBuilder::new(_fbb);
+        builder.add_lost(args.lost);
+        builder.add_leader_epoch(args.leader_epoch);
+        builder.add_offset(args.offset);
+        if let Some(x) = args.text { builder.add_text(x); }
+        builder.add_partition(args.partition);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(CommittedOffset::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn offset(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(CommittedOffset::VT_OFFSET, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn leader_epoch(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(CommittedOffset::VT_LEADER_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn text(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(CommittedOffset::VT_TEXT, None)}
-  }
-  #[inline]
-  pub fn lost(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(CommittedOffset::VT_LOST, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(CommittedOffset::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(CommittedOffset::VT_OFFSET, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn leader_epoch(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(CommittedOffset::VT_LEADER_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn text(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(CommittedOffset::VT_TEXT, None)}
+    }
+
+    #[inline]
+    pub fn lost(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(CommittedOffset::VT_LOST, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for CommittedOffset<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
-     .visit_field::<u64>("leader_epoch", Self::VT_LEADER_EPOCH, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
-     .visit_field::<u64>("lost", Self::VT_LOST, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
+            .visit_field::<u64>("leader_epoch", Self::VT_LEADER_EPOCH, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
+            .visit_field::<u64>("lost", Self::VT_LOST, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct CommittedOffsetArgs<'a> {
     pub partition: u32,
     pub offset: u64,
@@ -216,173 +232,190 @@ pub struct CommittedOffsetArgs<'a> {
     pub text: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub lost: u64,
 }
+
 impl<'a> Default for CommittedOffsetArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    CommittedOffsetArgs {
-      partition: 0,
-      offset: 0,
-      leader_epoch: 0,
-      text: None,
-      lost: 0,
+    #[inline]
+    fn default() -> Self {
+        CommittedOffsetArgs {
+            partition: 0,
+            offset: 0,
+            leader_epoch: 0,
+            text: None,
+            lost: 0,
+        }
     }
-  }
 }
 
 pub struct CommittedOffsetBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CommittedOffsetBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(CommittedOffset::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_offset(&mut self, offset: u64) {
-    self.fbb_.push_slot::<u64>(CommittedOffset::VT_OFFSET, offset, 0);
-  }
-  #[inline]
-  pub fn add_leader_epoch(&mut self, leader_epoch: u64) {
-    self.fbb_.push_slot::<u64>(CommittedOffset::VT_LEADER_EPOCH, leader_epoch, 0);
-  }
-  #[inline]
-  pub fn add_text(&mut self, text: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(CommittedOffset::VT_TEXT, text);
-  }
-  #[inline]
-  pub fn add_lost(&mut self, lost: u64) {
-    self.fbb_.push_slot::<u64>(CommittedOffset::VT_LOST, lost, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CommittedOffsetBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    CommittedOffsetBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(CommittedOffset::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<CommittedOffset<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_offset(&mut self, offset: u64) {
+        self.fbb_.push_slot::<u64>(CommittedOffset::VT_OFFSET, offset, 0);
+    }
+
+    #[inline]
+    pub fn add_leader_epoch(&mut self, leader_epoch: u64) {
+        self.fbb_.push_slot::<u64>(CommittedOffset::VT_LEADER_EPOCH, leader_epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_text(&mut self, text: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(CommittedOffset::VT_TEXT, text);
+    }
+
+    #[inline]
+    pub fn add_lost(&mut self, lost: u64) {
+        self.fbb_.push_slot::<u64>(CommittedOffset::VT_LOST, lost, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CommittedOffsetBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        CommittedOffsetBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<CommittedOffset<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for CommittedOffset<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("CommittedOffset");
-      ds.field("partition", &self.partition());
-      ds.field("offset", &self.offset());
-      ds.field("leader_epoch", &self.leader_epoch());
-      ds.field("text", &self.text());
-      ds.field("lost", &self.lost());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("CommittedOffset");
+        ds.field("partition", &self.partition());
+        ds.field("offset", &self.offset());
+        ds.field("leader_epoch", &self.leader_epoch());
+        ds.field("text", &self.text());
+        ds.field("lost", &self.lost());
+        ds.finish()
+    }
 }
-pub enum GroupPartitionOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupPartitionOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupPartition<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupPartition<'a> {
-  type Inner = GroupPartition<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupPartition<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupPartition<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 6;
-  pub const VT_INDEX: ::flatbuffers::VOffsetT = 8;
-  pub const VT_OWNER: ::flatbuffers::VOffsetT = 10;
-  pub const VT_COMMITTED: ::flatbuffers::VOffsetT = 12;
-  pub const VT_OWNER_IS_KAFKA: ::flatbuffers::VOffsetT = 14;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 6;
+    pub const VT_INDEX: ::flatbuffers::VOffsetT = 8;
+    pub const VT_OWNER: ::flatbuffers::VOffsetT = 10;
+    pub const VT_COMMITTED: ::flatbuffers::VOffsetT = 12;
+    pub const VT_OWNER_IS_KAFKA: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupPartition { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupPartitionArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupPartition<'bldr>> {
-    let mut builder = GroupPartitionBuilder::new(_fbb);
-    if let Some(x) = args.committed { builder.add_committed(x); }
-    if let Some(x) = args.owner { builder.add_owner(x); }
-    builder.add_index(args.index);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.add_id(args.id);
-    builder.add_owner_is_kafka(args.owner_is_kafka);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupPartition { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupPartitionArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupPartition<'bldr>> {
+        let mut builder = GroupPartitionBuilder::new(_fbb);
+        if let Some(x) = args.committed { builder.add_committed(x); }
+        if let Some(x) = args.owner { builder.add_owner(x); }
+        builder.add_index(args.index);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.add_id(args.id);
+        builder.add_owner_is_kafka(args.owner_is_kafka);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupPartition::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPartition::VT_TOPIC, None)}
-  }
-  #[inline]
-  pub fn index(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupPartition::VT_INDEX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn owner(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPartition::VT_OWNER, None)}
-  }
-  #[inline]
-  pub fn committed(&self) -> Option<CommittedOffset<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<CommittedOffset>>(GroupPartition::VT_COMMITTED, None)}
-  }
-  #[inline]
-  pub fn owner_is_kafka(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(GroupPartition::VT_OWNER_IS_KAFKA, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn id(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupPartition::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPartition::VT_TOPIC, None)}
+    }
+
+    #[inline]
+    pub fn index(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupPartition::VT_INDEX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn owner(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPartition::VT_OWNER, None)}
+    }
+
+    #[inline]
+    pub fn committed(&self) -> Option<CommittedOffset<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<CommittedOffset>>(GroupPartition::VT_COMMITTED, None)}
+    }
+
+    #[inline]
+    pub fn owner_is_kafka(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(GroupPartition::VT_OWNER_IS_KAFKA, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupPartition<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
-     .visit_field::<u32>("index", Self::VT_INDEX, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("owner", Self::VT_OWNER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<CommittedOffset>>("committed", Self::VT_COMMITTED, false)?
-     .visit_field::<bool>("owner_is_kafka", Self::VT_OWNER_IS_KAFKA, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+            .visit_field::<u32>("index", Self::VT_INDEX, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("owner", Self::VT_OWNER, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<CommittedOffset>>("committed", Self::VT_COMMITTED, false)?
+            .visit_field::<bool>("owner_is_kafka", Self::VT_OWNER_IS_KAFKA, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupPartitionArgs<'a> {
     pub id: u32,
     pub topic: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -391,259 +424,285 @@ pub struct GroupPartitionArgs<'a> {
     pub committed: Option<::flatbuffers::WIPOffset<CommittedOffset<'a>>>,
     pub owner_is_kafka: bool,
 }
+
 impl<'a> Default for GroupPartitionArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupPartitionArgs {
-      id: 0,
-      topic: None,
-      index: 0,
-      owner: None,
-      committed: None,
-      owner_is_kafka: false,
+    #[inline]
+    fn default() -> Self {
+        GroupPartitionArgs {
+            id: 0,
+            topic: None,
+            index: 0,
+            owner: None,
+            committed: None,
+            owner_is_kafka: false,
+        }
     }
-  }
 }
 
 pub struct GroupPartitionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupPartitionBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u32) {
-    self.fbb_.push_slot::<u32>(GroupPartition::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPartition::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn add_index(&mut self, index: u32) {
-    self.fbb_.push_slot::<u32>(GroupPartition::VT_INDEX, index, 0);
-  }
-  #[inline]
-  pub fn add_owner(&mut self, owner: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPartition::VT_OWNER, owner);
-  }
-  #[inline]
-  pub fn add_committed(&mut self, committed: ::flatbuffers::WIPOffset<CommittedOffset<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<CommittedOffset>>(GroupPartition::VT_COMMITTED, committed);
-  }
-  #[inline]
-  pub fn add_owner_is_kafka(&mut self, owner_is_kafka: bool) {
-    self.fbb_.push_slot::<bool>(GroupPartition::VT_OWNER_IS_KAFKA, owner_is_kafka, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupPartitionBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupPartitionBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u32) {
+        self.fbb_.push_slot::<u32>(GroupPartition::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupPartition<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPartition::VT_TOPIC, topic);
+    }
+
+    #[inline]
+    pub fn add_index(&mut self, index: u32) {
+        self.fbb_.push_slot::<u32>(GroupPartition::VT_INDEX, index, 0);
+    }
+
+    #[inline]
+    pub fn add_owner(&mut self, owner: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPartition::VT_OWNER, owner);
+    }
+
+    #[inline]
+    pub fn add_committed(&mut self, committed: ::flatbuffers::WIPOffset<CommittedOffset<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<CommittedOffset>>(GroupPartition::VT_COMMITTED, committed);
+    }
+
+    #[inline]
+    pub fn add_owner_is_kafka(&mut self, owner_is_kafka: bool) {
+        self.fbb_.push_slot::<bool>(GroupPartition::VT_OWNER_IS_KAFKA, owner_is_kafka, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupPartitionBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupPartitionBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupPartition<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupPartition<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupPartition");
-      ds.field("id", &self.id());
-      ds.field("topic", &self.topic());
-      ds.field("index", &self.index());
-      ds.field("owner", &self.owner());
-      ds.field("committed", &self.committed());
-      ds.field("owner_is_kafka", &self.owner_is_kafka());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupPartition");
+        ds.field("id", &self.id());
+        ds.field("topic", &self.topic());
+        ds.field("index", &self.index());
+        ds.field("owner", &self.owner());
+        ds.field("committed", &self.committed());
+        ds.field("owner_is_kafka", &self.owner_is_kafka());
+        ds.finish()
+    }
 }
-pub enum GroupHeartbeatOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupHeartbeatOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupHeartbeat<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupHeartbeat<'a> {
-  type Inner = GroupHeartbeat<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupHeartbeat<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupHeartbeat<'a> {
-  pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
-  pub const VT_MEMBER: ::flatbuffers::VOffsetT = 6;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 8;
-  pub const VT_INSTANCE: ::flatbuffers::VOffsetT = 10;
-  pub const VT_RACK: ::flatbuffers::VOffsetT = 12;
-  pub const VT_ASSIGNER: ::flatbuffers::VOffsetT = 14;
-  pub const VT_REBALANCE_TIMEOUT_MS: ::flatbuffers::VOffsetT = 16;
-  pub const VT_SUBSCRIPTION: ::flatbuffers::VOffsetT = 18;
-  pub const VT_OWNED: ::flatbuffers::VOffsetT = 20;
-  pub const VT_SESSION_TIMEOUT_MS: ::flatbuffers::VOffsetT = 22;
-  pub const VT_RECONNECT_GRACE_MS: ::flatbuffers::VOffsetT = 24;
-  pub const VT_PREVIOUS_MEMBER: ::flatbuffers::VOffsetT = 26;
-  pub const VT_STALLED_AT: ::flatbuffers::VOffsetT = 28;
-  pub const VT_ASSIGNMENT_BYTES_MAX: ::flatbuffers::VOffsetT = 30;
+    pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
+    pub const VT_MEMBER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 8;
+    pub const VT_INSTANCE: ::flatbuffers::VOffsetT = 10;
+    pub const VT_RACK: ::flatbuffers::VOffsetT = 12;
+    pub const VT_ASSIGNER: ::flatbuffers::VOffsetT = 14;
+    pub const VT_REBALANCE_TIMEOUT_MS: ::flatbuffers::VOffsetT = 16;
+    pub const VT_SUBSCRIPTION: ::flatbuffers::VOffsetT = 18;
+    pub const VT_OWNED: ::flatbuffers::VOffsetT = 20;
+    pub const VT_SESSION_TIMEOUT_MS: ::flatbuffers::VOffsetT = 22;
+    pub const VT_RECONNECT_GRACE_MS: ::flatbuffers::VOffsetT = 24;
+    pub const VT_PREVIOUS_MEMBER: ::flatbuffers::VOffsetT = 26;
+    pub const VT_STALLED_AT: ::flatbuffers::VOffsetT = 28;
+    pub const VT_ASSIGNMENT_BYTES_MAX: ::flatbuffers::VOffsetT = 30;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupHeartbeat { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupHeartbeatArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupHeartbeat<'bldr>> {
-    let mut builder = GroupHeartbeatBuilder::new(_fbb);
-    builder.add_assignment_bytes_max(args.assignment_bytes_max);
-    if let Some(x) = args.stalled_at { builder.add_stalled_at(x); }
-    if let Some(x) = args.previous_member { builder.add_previous_member(x); }
-    builder.add_reconnect_grace_ms(args.reconnect_grace_ms);
-    builder.add_session_timeout_ms(args.session_timeout_ms);
-    if let Some(x) = args.owned { builder.add_owned(x); }
-    if let Some(x) = args.subscription { builder.add_subscription(x); }
-    builder.add_rebalance_timeout_ms(args.rebalance_timeout_ms);
-    if let Some(x) = args.rack { builder.add_rack(x); }
-    if let Some(x) = args.instance { builder.add_instance(x); }
-    builder.add_epoch(args.epoch);
-    if let Some(x) = args.member { builder.add_member(x); }
-    if let Some(x) = args.group { builder.add_group(x); }
-    builder.add_assigner(args.assigner);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupHeartbeat { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupHeartbeatArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupHeartbeat<'bldr>> {
+        let mut builder = GroupHeartbeatBuilder::new(_fbb);
+        builder.add_assignment_bytes_max(args.assignment_bytes_max);
+        if let Some(x) = args.stalled_at { builder.add_stalled_at(x); }
+        if let Some(x) = args.previous_member { builder.add_previous_member(x); }
+        builder.add_reconnect_grace_ms(args.reconnect_grace_ms);
+        builder.add_session_timeout_ms(args.session_timeout_ms);
+        if let Some(x) = args.owned { builder.add_owned(x); }
+        if let Some(x) = args.subscription { builder.add_subscription(x); }
+        builder.add_rebalance_timeout_ms(args.rebalance_timeout_ms);
+        if let Some(x) = args.rack { builder.add_rack(x); }
+        if let Some(x) = args.instance { builder.add_instance(x); }
+        builder.add_epoch(args.epoch);
+        if let Some(x) = args.member { builder.add_member(x); }
+        if let Some(x) = args.group { builder.add_group(x); }
+        builder.add_assigner(args.assigner);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn group(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_GROUP, None)}
-  }
-  #[inline]
-  pub fn member(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_MEMBER, None)}
-  }
-  #[inline]
-  pub fn epoch(&self) -> i32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i32>(GroupHeartbeat::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn instance(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_INSTANCE, None)}
-  }
-  #[inline]
-  pub fn rack(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_RACK, None)}
-  }
-  #[inline]
-  pub fn assigner(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(GroupHeartbeat::VT_ASSIGNER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn rebalance_timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupHeartbeat::VT_REBALANCE_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn subscription(&self) -> Option<Subscription<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Subscription>>(GroupHeartbeat::VT_SUBSCRIPTION, None)}
-  }
-  #[inline]
-  pub fn owned(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(GroupHeartbeat::VT_OWNED, None)}
-  }
-  #[inline]
-  pub fn session_timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupHeartbeat::VT_SESSION_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn reconnect_grace_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupHeartbeat::VT_RECONNECT_GRACE_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn previous_member(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_PREVIOUS_MEMBER, None)}
-  }
-  #[inline]
-  pub fn stalled_at(&self) -> Option<CommittedOffset<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<CommittedOffset>>(GroupHeartbeat::VT_STALLED_AT, None)}
-  }
-  #[inline]
-  pub fn assignment_bytes_max(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupHeartbeat::VT_ASSIGNMENT_BYTES_MAX, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn group(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_GROUP, None)}
+    }
+
+    #[inline]
+    pub fn member(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_MEMBER, None)}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> i32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i32>(GroupHeartbeat::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn instance(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_INSTANCE, None)}
+    }
+
+    #[inline]
+    pub fn rack(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_RACK, None)}
+    }
+
+    #[inline]
+    pub fn assigner(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(GroupHeartbeat::VT_ASSIGNER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn rebalance_timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupHeartbeat::VT_REBALANCE_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn subscription(&self) -> Option<Subscription<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Subscription>>(GroupHeartbeat::VT_SUBSCRIPTION, None)}
+    }
+
+    #[inline]
+    pub fn owned(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(GroupHeartbeat::VT_OWNED, None)}
+    }
+
+    #[inline]
+    pub fn session_timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupHeartbeat::VT_SESSION_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn reconnect_grace_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupHeartbeat::VT_RECONNECT_GRACE_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn previous_member(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupHeartbeat::VT_PREVIOUS_MEMBER, None)}
+    }
+
+    #[inline]
+    pub fn stalled_at(&self) -> Option<CommittedOffset<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<CommittedOffset>>(GroupHeartbeat::VT_STALLED_AT, None)}
+    }
+
+    #[inline]
+    pub fn assignment_bytes_max(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupHeartbeat::VT_ASSIGNMENT_BYTES_MAX, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupHeartbeat<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
-     .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("instance", Self::VT_INSTANCE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("rack", Self::VT_RACK, false)?
-     .visit_field::<u8>("assigner", Self::VT_ASSIGNER, false)?
-     .visit_field::<u32>("rebalance_timeout_ms", Self::VT_REBALANCE_TIMEOUT_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<Subscription>>("subscription", Self::VT_SUBSCRIPTION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("owned", Self::VT_OWNED, false)?
-     .visit_field::<u32>("session_timeout_ms", Self::VT_SESSION_TIMEOUT_MS, false)?
-     .visit_field::<u32>("reconnect_grace_ms", Self::VT_RECONNECT_GRACE_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("previous_member", Self::VT_PREVIOUS_MEMBER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<CommittedOffset>>("stalled_at", Self::VT_STALLED_AT, false)?
-     .visit_field::<u32>("assignment_bytes_max", Self::VT_ASSIGNMENT_BYTES_MAX, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
+            .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("instance", Self::VT_INSTANCE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("rack", Self::VT_RACK, false)?
+            .visit_field::<u8>("assigner", Self::VT_ASSIGNER, false)?
+            .visit_field::<u32>("rebalance_timeout_ms", Self::VT_REBALANCE_TIMEOUT_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<Subscription>>("subscription", Self::VT_SUBSCRIPTION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("owned", Self::VT_OWNED, false)?
+            .visit_field::<u32>("session_timeout_ms", Self::VT_SESSION_TIMEOUT_MS, false)?
+            .visit_field::<u32>("reconnect_grace_ms", Self::VT_RECONNECT_GRACE_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("previous_member", Self::VT_PREVIOUS_MEMBER, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<CommittedOffset>>("stalled_at", Self::VT_STALLED_AT, false)?
+            .visit_field::<u32>("assignment_bytes_max", Self::VT_ASSIGNMENT_BYTES_MAX, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupHeartbeatArgs<'a> {
     pub group: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub member: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -660,247 +719,275 @@ pub struct GroupHeartbeatArgs<'a> {
     pub stalled_at: Option<::flatbuffers::WIPOffset<CommittedOffset<'a>>>,
     pub assignment_bytes_max: u32,
 }
+
 impl<'a> Default for GroupHeartbeatArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupHeartbeatArgs {
-      group: None,
-      member: None,
-      epoch: 0,
-      instance: None,
-      rack: None,
-      assigner: 0,
-      rebalance_timeout_ms: 0,
-      subscription: None,
-      owned: None,
-      session_timeout_ms: 0,
-      reconnect_grace_ms: 0,
-      previous_member: None,
-      stalled_at: None,
-      assignment_bytes_max: 0,
+    #[inline]
+    fn default() -> Self {
+        GroupHeartbeatArgs {
+            group: None,
+            member: None,
+            epoch: 0,
+            instance: None,
+            rack: None,
+            assigner: 0,
+            rebalance_timeout_ms: 0,
+            subscription: None,
+            owned: None,
+            session_timeout_ms: 0,
+            reconnect_grace_ms: 0,
+            previous_member: None,
+            stalled_at: None,
+            assignment_bytes_max: 0,
+        }
     }
-  }
 }
 
 pub struct GroupHeartbeatBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupHeartbeatBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_GROUP, group);
-  }
-  #[inline]
-  pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_MEMBER, member);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: i32) {
-    self.fbb_.push_slot::<i32>(GroupHeartbeat::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_instance(&mut self, instance: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_INSTANCE, instance);
-  }
-  #[inline]
-  pub fn add_rack(&mut self, rack: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_RACK, rack);
-  }
-  #[inline]
-  pub fn add_assigner(&mut self, assigner: u8) {
-    self.fbb_.push_slot::<u8>(GroupHeartbeat::VT_ASSIGNER, assigner, 0);
-  }
-  #[inline]
-  pub fn add_rebalance_timeout_ms(&mut self, rebalance_timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(GroupHeartbeat::VT_REBALANCE_TIMEOUT_MS, rebalance_timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_subscription(&mut self, subscription: ::flatbuffers::WIPOffset<Subscription<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Subscription>>(GroupHeartbeat::VT_SUBSCRIPTION, subscription);
-  }
-  #[inline]
-  pub fn add_owned(&mut self, owned: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_OWNED, owned);
-  }
-  #[inline]
-  pub fn add_session_timeout_ms(&mut self, session_timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(GroupHeartbeat::VT_SESSION_TIMEOUT_MS, session_timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_reconnect_grace_ms(&mut self, reconnect_grace_ms: u32) {
-    self.fbb_.push_slot::<u32>(GroupHeartbeat::VT_RECONNECT_GRACE_MS, reconnect_grace_ms, 0);
-  }
-  #[inline]
-  pub fn add_previous_member(&mut self, previous_member: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_PREVIOUS_MEMBER, previous_member);
-  }
-  #[inline]
-  pub fn add_stalled_at(&mut self, stalled_at: ::flatbuffers::WIPOffset<CommittedOffset<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<CommittedOffset>>(GroupHeartbeat::VT_STALLED_AT, stalled_at);
-  }
-  #[inline]
-  pub fn add_assignment_bytes_max(&mut self, assignment_bytes_max: u32) {
-    self.fbb_.push_slot::<u32>(GroupHeartbeat::VT_ASSIGNMENT_BYTES_MAX, assignment_bytes_max, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupHeartbeatBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupHeartbeatBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_GROUP, group);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupHeartbeat<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_MEMBER, member);
+    }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: i32) {
+        self.fbb_.push_slot::<i32>(GroupHeartbeat::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_instance(&mut self, instance: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_INSTANCE, instance);
+    }
+
+    #[inline]
+    pub fn add_rack(&mut self, rack: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_RACK, rack);
+    }
+
+    #[inline]
+    pub fn add_assigner(&mut self, assigner: u8) {
+        self.fbb_.push_slot::<u8>(GroupHeartbeat::VT_ASSIGNER, assigner, 0);
+    }
+
+    #[inline]
+    pub fn add_rebalance_timeout_ms(&mut self, rebalance_timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(GroupHeartbeat::VT_REBALANCE_TIMEOUT_MS, rebalance_timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_subscription(&mut self, subscription: ::flatbuffers::WIPOffset<Subscription<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Subscription>>(GroupHeartbeat::VT_SUBSCRIPTION, subscription);
+    }
+
+    #[inline]
+    pub fn add_owned(&mut self, owned: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_OWNED, owned);
+    }
+
+    #[inline]
+    pub fn add_session_timeout_ms(&mut self, session_timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(GroupHeartbeat::VT_SESSION_TIMEOUT_MS, session_timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_reconnect_grace_ms(&mut self, reconnect_grace_ms: u32) {
+        self.fbb_.push_slot::<u32>(GroupHeartbeat::VT_RECONNECT_GRACE_MS, reconnect_grace_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_previous_member(&mut self, previous_member: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeat::VT_PREVIOUS_MEMBER, previous_member);
+    }
+
+    #[inline]
+    pub fn add_stalled_at(&mut self, stalled_at: ::flatbuffers::WIPOffset<CommittedOffset<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<CommittedOffset>>(GroupHeartbeat::VT_STALLED_AT, stalled_at);
+    }
+
+    #[inline]
+    pub fn add_assignment_bytes_max(&mut self, assignment_bytes_max: u32) {
+        self.fbb_.push_slot::<u32>(GroupHeartbeat::VT_ASSIGNMENT_BYTES_MAX, assignment_bytes_max, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupHeartbeatBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupHeartbeatBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupHeartbeat<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupHeartbeat<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupHeartbeat");
-      ds.field("group", &self.group());
-      ds.field("member", &self.member());
-      ds.field("epoch", &self.epoch());
-      ds.field("instance", &self.instance());
-      ds.field("rack", &self.rack());
-      ds.field("assigner", &self.assigner());
-      ds.field("rebalance_timeout_ms", &self.rebalance_timeout_ms());
-      ds.field("subscription", &self.subscription());
-      ds.field("owned", &self.owned());
-      ds.field("session_timeout_ms", &self.session_timeout_ms());
-      ds.field("reconnect_grace_ms", &self.reconnect_grace_ms());
-      ds.field("previous_member", &self.previous_member());
-      ds.field("stalled_at", &self.stalled_at());
-      ds.field("assignment_bytes_max", &self.assignment_bytes_max());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupHeartbeat");
+        ds.field("group", &self.group());
+        ds.field("member", &self.member());
+        ds.field("epoch", &self.epoch());
+        ds.field("instance", &self.instance());
+        ds.field("rack", &self.rack());
+        ds.field("assigner", &self.assigner());
+        ds.field("rebalance_timeout_ms", &self.rebalance_timeout_ms());
+        ds.field("subscription", &self.subscription());
+        ds.field("owned", &self.owned());
+        ds.field("session_timeout_ms", &self.session_timeout_ms());
+        ds.field("reconnect_grace_ms", &self.reconnect_grace_ms());
+        ds.field("previous_member", &self.previous_member());
+        ds.field("stalled_at", &self.stalled_at());
+        ds.field("assignment_bytes_max", &self.assignment_bytes_max());
+        ds.finish()
+    }
 }
-pub enum GroupHeartbeatReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupHeartbeatReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupHeartbeatReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupHeartbeatReply<'a> {
-  type Inner = GroupHeartbeatReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupHeartbeatReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupHeartbeatReply<'a> {
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 4;
-  pub const VT_INTERVAL_MS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_SESSION_TIMEOUT_MS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_ASSIGNMENT: ::flatbuffers::VOffsetT = 10;
-  pub const VT_LEASE_MS: ::flatbuffers::VOffsetT = 12;
-  pub const VT_BEGAN_MS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_FIRST_NEW_PARTITION: ::flatbuffers::VOffsetT = 16;
-  pub const VT_MISSING_TOPICS: ::flatbuffers::VOffsetT = 18;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 4;
+    pub const VT_INTERVAL_MS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SESSION_TIMEOUT_MS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_ASSIGNMENT: ::flatbuffers::VOffsetT = 10;
+    pub const VT_LEASE_MS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_BEGAN_MS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_FIRST_NEW_PARTITION: ::flatbuffers::VOffsetT = 16;
+    pub const VT_MISSING_TOPICS: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupHeartbeatReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupHeartbeatReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupHeartbeatReply<'bldr>> {
-    let mut builder = GroupHeartbeatReplyBuilder::new(_fbb);
-    builder.add_began_ms(args.began_ms);
-    if let Some(x) = args.missing_topics { builder.add_missing_topics(x); }
-    builder.add_first_new_partition(args.first_new_partition);
-    builder.add_lease_ms(args.lease_ms);
-    if let Some(x) = args.assignment { builder.add_assignment(x); }
-    builder.add_session_timeout_ms(args.session_timeout_ms);
-    builder.add_interval_ms(args.interval_ms);
-    builder.add_epoch(args.epoch);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupHeartbeatReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupHeartbeatReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupHeartbeatReply<'bldr>> {
+        let mut builder = GroupHeartbeatReplyBuilder::new(_fbb);
+        builder.add_began_ms(args.began_ms);
+        if let Some(x) = args.missing_topics { builder.add_missing_topics(x); }
+        builder.add_first_new_partition(args.first_new_partition);
+        builder.add_lease_ms(args.lease_ms);
+        if let Some(x) = args.assignment { builder.add_assignment(x); }
+        builder.add_session_timeout_ms(args.session_timeout_ms);
+        builder.add_interval_ms(args.interval_ms);
+        builder.add_epoch(args.epoch);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn epoch(&self) -> i32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i32>(GroupHeartbeatReply::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn interval_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupHeartbeatReply::VT_INTERVAL_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn session_timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupHeartbeatReply::VT_SESSION_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn assignment(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupPartition<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupPartition>>>>(GroupHeartbeatReply::VT_ASSIGNMENT, None)}
-  }
-  #[inline]
-  pub fn lease_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupHeartbeatReply::VT_LEASE_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn began_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(GroupHeartbeatReply::VT_BEGAN_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn first_new_partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupHeartbeatReply::VT_FIRST_NEW_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn missing_topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(GroupHeartbeatReply::VT_MISSING_TOPICS, None)}
-  }
+    #[inline]
+    pub fn epoch(&self) -> i32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i32>(GroupHeartbeatReply::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn interval_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupHeartbeatReply::VT_INTERVAL_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn session_timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupHeartbeatReply::VT_SESSION_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn assignment(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupPartition<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupPartition>>>>(GroupHeartbeatReply::VT_ASSIGNMENT, None)}
+    }
+
+    #[inline]
+    pub fn lease_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupHeartbeatReply::VT_LEASE_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn began_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(GroupHeartbeatReply::VT_BEGAN_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn first_new_partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupHeartbeatReply::VT_FIRST_NEW_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn missing_topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(GroupHeartbeatReply::VT_MISSING_TOPICS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupHeartbeatReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u32>("interval_ms", Self::VT_INTERVAL_MS, false)?
-     .visit_field::<u32>("session_timeout_ms", Self::VT_SESSION_TIMEOUT_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<GroupPartition>>>>("assignment", Self::VT_ASSIGNMENT, false)?
-     .visit_field::<u32>("lease_ms", Self::VT_LEASE_MS, false)?
-     .visit_field::<i64>("began_ms", Self::VT_BEGAN_MS, false)?
-     .visit_field::<u32>("first_new_partition", Self::VT_FIRST_NEW_PARTITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("missing_topics", Self::VT_MISSING_TOPICS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<u32>("interval_ms", Self::VT_INTERVAL_MS, false)?
+            .visit_field::<u32>("session_timeout_ms", Self::VT_SESSION_TIMEOUT_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<GroupPartition>>>>("assignment", Self::VT_ASSIGNMENT, false)?
+            .visit_field::<u32>("lease_ms", Self::VT_LEASE_MS, false)?
+            .visit_field::<i64>("began_ms", Self::VT_BEGAN_MS, false)?
+            .visit_field::<u32>("first_new_partition", Self::VT_FIRST_NEW_PARTITION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("missing_topics", Self::VT_MISSING_TOPICS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupHeartbeatReplyArgs<'a> {
     pub epoch: i32,
     pub interval_ms: u32,
@@ -911,1268 +998,1384 @@ pub struct GroupHeartbeatReplyArgs<'a> {
     pub first_new_partition: u32,
     pub missing_topics: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
 }
+
 impl<'a> Default for GroupHeartbeatReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupHeartbeatReplyArgs {
-      epoch: 0,
-      interval_ms: 0,
-      session_timeout_ms: 0,
-      assignment: None,
-      lease_ms: 0,
-      began_ms: 0,
-      first_new_partition: 0,
-      missing_topics: None,
+    #[inline]
+    fn default() -> Self {
+        GroupHeartbeatReplyArgs {
+            epoch: 0,
+            interval_ms: 0,
+            session_timeout_ms: 0,
+            assignment: None,
+            lease_ms: 0,
+            began_ms: 0,
+            first_new_partition: 0,
+            missing_topics: None,
+        }
     }
-  }
 }
 
 pub struct GroupHeartbeatReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupHeartbeatReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: i32) {
-    self.fbb_.push_slot::<i32>(GroupHeartbeatReply::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_interval_ms(&mut self, interval_ms: u32) {
-    self.fbb_.push_slot::<u32>(GroupHeartbeatReply::VT_INTERVAL_MS, interval_ms, 0);
-  }
-  #[inline]
-  pub fn add_session_timeout_ms(&mut self, session_timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(GroupHeartbeatReply::VT_SESSION_TIMEOUT_MS, session_timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_assignment(&mut self, assignment: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<GroupPartition<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeatReply::VT_ASSIGNMENT, assignment);
-  }
-  #[inline]
-  pub fn add_lease_ms(&mut self, lease_ms: u32) {
-    self.fbb_.push_slot::<u32>(GroupHeartbeatReply::VT_LEASE_MS, lease_ms, 0);
-  }
-  #[inline]
-  pub fn add_began_ms(&mut self, began_ms: i64) {
-    self.fbb_.push_slot::<i64>(GroupHeartbeatReply::VT_BEGAN_MS, began_ms, 0);
-  }
-  #[inline]
-  pub fn add_first_new_partition(&mut self, first_new_partition: u32) {
-    self.fbb_.push_slot::<u32>(GroupHeartbeatReply::VT_FIRST_NEW_PARTITION, first_new_partition, 0);
-  }
-  #[inline]
-  pub fn add_missing_topics(&mut self, missing_topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeatReply::VT_MISSING_TOPICS, missing_topics);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupHeartbeatReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupHeartbeatReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: i32) {
+        self.fbb_.push_slot::<i32>(GroupHeartbeatReply::VT_EPOCH, epoch, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupHeartbeatReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_interval_ms(&mut self, interval_ms: u32) {
+        self.fbb_.push_slot::<u32>(GroupHeartbeatReply::VT_INTERVAL_MS, interval_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_session_timeout_ms(&mut self, session_timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(GroupHeartbeatReply::VT_SESSION_TIMEOUT_MS, session_timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_assignment(&mut self, assignment: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<GroupPartition<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeatReply::VT_ASSIGNMENT, assignment);
+    }
+
+    #[inline]
+    pub fn add_lease_ms(&mut self, lease_ms: u32) {
+        self.fbb_.push_slot::<u32>(GroupHeartbeatReply::VT_LEASE_MS, lease_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_began_ms(&mut self, began_ms: i64) {
+        self.fbb_.push_slot::<i64>(GroupHeartbeatReply::VT_BEGAN_MS, began_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_first_new_partition(&mut self, first_new_partition: u32) {
+        self.fbb_.push_slot::<u32>(GroupHeartbeatReply::VT_FIRST_NEW_PARTITION, first_new_partition, 0);
+    }
+
+    #[inline]
+    pub fn add_missing_topics(&mut self, missing_topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupHeartbeatReply::VT_MISSING_TOPICS, missing_topics);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupHeartbeatReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupHeartbeatReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupHeartbeatReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupHeartbeatReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupHeartbeatReply");
-      ds.field("epoch", &self.epoch());
-      ds.field("interval_ms", &self.interval_ms());
-      ds.field("session_timeout_ms", &self.session_timeout_ms());
-      ds.field("assignment", &self.assignment());
-      ds.field("lease_ms", &self.lease_ms());
-      ds.field("began_ms", &self.began_ms());
-      ds.field("first_new_partition", &self.first_new_partition());
-      ds.field("missing_topics", &self.missing_topics());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupHeartbeatReply");
+        ds.field("epoch", &self.epoch());
+        ds.field("interval_ms", &self.interval_ms());
+        ds.field("session_timeout_ms", &self.session_timeout_ms());
+        ds.field("assignment", &self.assignment());
+        ds.field("lease_ms", &self.lease_ms());
+        ds.field("began_ms", &self.began_ms());
+        ds.field("first_new_partition", &self.first_new_partition());
+        ds.field("missing_topics", &self.missing_topics());
+        ds.finish()
+    }
 }
-pub enum GroupCommitOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupCommitOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupCommit<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupCommit<'a> {
-  type Inner = GroupCommit<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupCommit<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupCommit<'a> {
-  pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
-  pub const VT_MEMBER: ::flatbuffers::VOffsetT = 6;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 8;
-  pub const VT_OFFSETS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
+    pub const VT_MEMBER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 8;
+    pub const VT_OFFSETS: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupCommit { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupCommitArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupCommit<'bldr>> {
-    let mut builder = GroupCommitBuilder::new(_fbb);
-    if let Some(x) = args.offsets { builder.add_offsets(x); }
-    builder.add_epoch(args.epoch);
-    if let Some(x) = args.member { builder.add_member(x); }
-    if let Some(x) = args.group { builder.add_group(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupCommit { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupCommitArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupCommit<'bldr>> {
+        let mut builder = GroupCommitBuilder::new(_fbb);
+        if let Some(x) = args.offsets { builder.add_offsets(x); }
+        builder.add_epoch(args.epoch);
+        if let Some(x) = args.member { builder.add_member(x); }
+        if let Some(x) = args.group { builder.add_group(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn group(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupCommit::VT_GROUP, None)}
-  }
-  #[inline]
-  pub fn member(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupCommit::VT_MEMBER, None)}
-  }
-  #[inline]
-  pub fn epoch(&self) -> i32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i32>(GroupCommit::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn offsets(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset>>>>(GroupCommit::VT_OFFSETS, None)}
-  }
+    #[inline]
+    pub fn group(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupCommit::VT_GROUP, None)}
+    }
+
+    #[inline]
+    pub fn member(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupCommit::VT_MEMBER, None)}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> i32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i32>(GroupCommit::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn offsets(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset>>>>(GroupCommit::VT_OFFSETS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupCommit<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
-     .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<CommittedOffset>>>>("offsets", Self::VT_OFFSETS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
+            .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<CommittedOffset>>>>("offsets", Self::VT_OFFSETS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupCommitArgs<'a> {
     pub group: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub member: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub epoch: i32,
     pub offsets: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset<'a>>>>>,
 }
+
 impl<'a> Default for GroupCommitArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupCommitArgs {
-      group: None,
-      member: None,
-      epoch: 0,
-      offsets: None,
+    #[inline]
+    fn default() -> Self {
+        GroupCommitArgs {
+            group: None,
+            member: None,
+            epoch: 0,
+            offsets: None,
+        }
     }
-  }
 }
 
 pub struct GroupCommitBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupCommitBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupCommit::VT_GROUP, group);
-  }
-  #[inline]
-  pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupCommit::VT_MEMBER, member);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: i32) {
-    self.fbb_.push_slot::<i32>(GroupCommit::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_offsets(&mut self, offsets: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<CommittedOffset<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupCommit::VT_OFFSETS, offsets);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupCommitBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupCommitBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupCommit::VT_GROUP, group);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupCommit<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupCommit::VT_MEMBER, member);
+    }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: i32) {
+        self.fbb_.push_slot::<i32>(GroupCommit::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_offsets(&mut self, offsets: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<CommittedOffset<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupCommit::VT_OFFSETS, offsets);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupCommitBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupCommitBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupCommit<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupCommit<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupCommit");
-      ds.field("group", &self.group());
-      ds.field("member", &self.member());
-      ds.field("epoch", &self.epoch());
-      ds.field("offsets", &self.offsets());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupCommit");
+        ds.field("group", &self.group());
+        ds.field("member", &self.member());
+        ds.field("epoch", &self.epoch());
+        ds.field("offsets", &self.offsets());
+        ds.finish()
+    }
 }
-pub enum GroupResetOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupResetOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupReset<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupReset<'a> {
-  type Inner = GroupReset<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupReset<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupReset<'a> {
-  pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
-  pub const VT_OFFSETS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
+    pub const VT_OFFSETS: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupReset { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupResetArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupReset<'bldr>> {
-    let mut builder = GroupResetBuilder::new(_fbb);
-    if let Some(x) = args.offsets { builder.add_offsets(x); }
-    if let Some(x) = args.group { builder.add_group(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupReset { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupResetArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupReset<'bldr>> {
+        let mut builder = GroupResetBuilder::new(_fbb);
+        if let Some(x) = args.offsets { builder.add_offsets(x); }
+        if let Some(x) = args.group { builder.add_group(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn group(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupReset::VT_GROUP, None)}
-  }
-  #[inline]
-  pub fn offsets(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset>>>>(GroupReset::VT_OFFSETS, None)}
-  }
+    #[inline]
+    pub fn group(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupReset::VT_GROUP, None)}
+    }
+
+    #[inline]
+    pub fn offsets(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset>>>>(GroupReset::VT_OFFSETS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupReset<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<CommittedOffset>>>>("offsets", Self::VT_OFFSETS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<CommittedOffset>>>>("offsets", Self::VT_OFFSETS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupResetArgs<'a> {
     pub group: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub offsets: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<CommittedOffset<'a>>>>>,
 }
+
 impl<'a> Default for GroupResetArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupResetArgs {
-      group: None,
-      offsets: None,
+    #[inline]
+    fn default() -> Self {
+        GroupResetArgs {
+            group: None,
+            offsets: None,
+        }
     }
-  }
 }
 
 pub struct GroupResetBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupResetBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupReset::VT_GROUP, group);
-  }
-  #[inline]
-  pub fn add_offsets(&mut self, offsets: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<CommittedOffset<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupReset::VT_OFFSETS, offsets);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupResetBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupResetBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupReset::VT_GROUP, group);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupReset<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_offsets(&mut self, offsets: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<CommittedOffset<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupReset::VT_OFFSETS, offsets);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupResetBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupResetBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupReset<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupReset<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupReset");
-      ds.field("group", &self.group());
-      ds.field("offsets", &self.offsets());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupReset");
+        ds.field("group", &self.group());
+        ds.field("offsets", &self.offsets());
+        ds.finish()
+    }
 }
-pub enum GroupDeleteOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupDeleteOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupDelete<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupDelete<'a> {
-  type Inner = GroupDelete<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupDelete<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupDelete<'a> {
-  pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
+    pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupDelete { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupDeleteArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupDelete<'bldr>> {
-    let mut builder = GroupDeleteBuilder::new(_fbb);
-    if let Some(x) = args.group { builder.add_group(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupDelete { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupDeleteArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupDelete<'bldr>> {
+        let mut builder = GroupDeleteBuilder::new(_fbb);
+        if let Some(x) = args.group { builder.add_group(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn group(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDelete::VT_GROUP, None)}
-  }
+    #[inline]
+    pub fn group(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDelete::VT_GROUP, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupDelete<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupDeleteArgs<'a> {
     pub group: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for GroupDeleteArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupDeleteArgs {
-      group: None,
+    #[inline]
+    fn default() -> Self {
+        GroupDeleteArgs {
+            group: None,
+        }
     }
-  }
 }
 
 pub struct GroupDeleteBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupDeleteBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDelete::VT_GROUP, group);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupDeleteBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupDeleteBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDelete::VT_GROUP, group);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupDelete<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupDeleteBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupDeleteBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupDelete<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupDelete<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupDelete");
-      ds.field("group", &self.group());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupDelete");
+        ds.field("group", &self.group());
+        ds.finish()
+    }
 }
-pub enum GroupPruneOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupPruneOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupPrune<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupPrune<'a> {
-  type Inner = GroupPrune<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupPrune<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupPrune<'a> {
-  pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 6;
-  pub const VT_IDLE_MS_MIN: ::flatbuffers::VOffsetT = 8;
+    pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 6;
+    pub const VT_IDLE_MS_MIN: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupPrune { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupPruneArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupPrune<'bldr>> {
-    let mut builder = GroupPruneBuilder::new(_fbb);
-    builder.add_idle_ms_min(args.idle_ms_min);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    if let Some(x) = args.group { builder.add_group(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupPrune { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupPruneArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupPrune<'bldr>> {
+        let mut builder = GroupPruneBuilder::new(_fbb);
+        builder.add_idle_ms_min(args.idle_ms_min);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        if let Some(x) = args.group { builder.add_group(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn group(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPrune::VT_GROUP, None)}
-  }
-  #[inline]
-  pub fn topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPrune::VT_TOPIC, None)}
-  }
-  #[inline]
-  pub fn idle_ms_min(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(GroupPrune::VT_IDLE_MS_MIN, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn group(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPrune::VT_GROUP, None)}
+    }
+
+    #[inline]
+    pub fn topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupPrune::VT_TOPIC, None)}
+    }
+
+    #[inline]
+    pub fn idle_ms_min(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(GroupPrune::VT_IDLE_MS_MIN, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupPrune<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
-     .visit_field::<u64>("idle_ms_min", Self::VT_IDLE_MS_MIN, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+            .visit_field::<u64>("idle_ms_min", Self::VT_IDLE_MS_MIN, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupPruneArgs<'a> {
     pub group: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub topic: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub idle_ms_min: u64,
 }
+
 impl<'a> Default for GroupPruneArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupPruneArgs {
-      group: None,
-      topic: None,
-      idle_ms_min: 0,
+    #[inline]
+    fn default() -> Self {
+        GroupPruneArgs {
+            group: None,
+            topic: None,
+            idle_ms_min: 0,
+        }
     }
-  }
 }
 
 pub struct GroupPruneBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupPruneBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPrune::VT_GROUP, group);
-  }
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPrune::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn add_idle_ms_min(&mut self, idle_ms_min: u64) {
-    self.fbb_.push_slot::<u64>(GroupPrune::VT_IDLE_MS_MIN, idle_ms_min, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupPruneBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupPruneBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPrune::VT_GROUP, group);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupPrune<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupPrune::VT_TOPIC, topic);
+    }
+
+    #[inline]
+    pub fn add_idle_ms_min(&mut self, idle_ms_min: u64) {
+        self.fbb_.push_slot::<u64>(GroupPrune::VT_IDLE_MS_MIN, idle_ms_min, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupPruneBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupPruneBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupPrune<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupPrune<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupPrune");
-      ds.field("group", &self.group());
-      ds.field("topic", &self.topic());
-      ds.field("idle_ms_min", &self.idle_ms_min());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupPrune");
+        ds.field("group", &self.group());
+        ds.field("topic", &self.topic());
+        ds.field("idle_ms_min", &self.idle_ms_min());
+        ds.finish()
+    }
 }
-pub enum GroupRemoveMemberOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupRemoveMemberOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupRemoveMember<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupRemoveMember<'a> {
-  type Inner = GroupRemoveMember<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupRemoveMember<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupRemoveMember<'a> {
-  pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
-  pub const VT_MEMBER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
+    pub const VT_MEMBER: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupRemoveMember { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupRemoveMemberArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupRemoveMember<'bldr>> {
-    let mut builder = GroupRemoveMemberBuilder::new(_fbb);
-    if let Some(x) = args.member { builder.add_member(x); }
-    if let Some(x) = args.group { builder.add_group(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupRemoveMember { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupRemoveMemberArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupRemoveMember<'bldr>> {
+        let mut builder = GroupRemoveMemberBuilder::new(_fbb);
+        if let Some(x) = args.member { builder.add_member(x); }
+        if let Some(x) = args.group { builder.add_group(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn group(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupRemoveMember::VT_GROUP, None)}
-  }
-  #[inline]
-  pub fn member(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupRemoveMember::VT_MEMBER, None)}
-  }
+    #[inline]
+    pub fn group(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupRemoveMember::VT_GROUP, None)}
+    }
+
+    #[inline]
+    pub fn member(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupRemoveMember::VT_MEMBER, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupRemoveMember<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupRemoveMemberArgs<'a> {
     pub group: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub member: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for GroupRemoveMemberArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupRemoveMemberArgs {
-      group: None,
-      member: None,
+    #[inline]
+    fn default() -> Self {
+        GroupRemoveMemberArgs {
+            group: None,
+            member: None,
+        }
     }
-  }
 }
 
 pub struct GroupRemoveMemberBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupRemoveMemberBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupRemoveMember::VT_GROUP, group);
-  }
-  #[inline]
-  pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupRemoveMember::VT_MEMBER, member);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupRemoveMemberBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupRemoveMemberBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupRemoveMember::VT_GROUP, group);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupRemoveMember<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupRemoveMember::VT_MEMBER, member);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupRemoveMemberBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupRemoveMemberBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupRemoveMember<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupRemoveMember<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupRemoveMember");
-      ds.field("group", &self.group());
-      ds.field("member", &self.member());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupRemoveMember");
+        ds.field("group", &self.group());
+        ds.field("member", &self.member());
+        ds.finish()
+    }
 }
-pub enum GroupChangedOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupChangedOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupChanged<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupChanged<'a> {
-  type Inner = GroupChanged<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupChanged<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupChanged<'a> {
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 4;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupChanged { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupChangedArgs
-  ) -> ::flatbuffers::WIPOffset<GroupChanged<'bldr>> {
-    let mut builder = GroupChangedBuilder::new(_fbb);
-    builder.add_epoch(args.epoch);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupChanged { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupChangedArgs
+    ) -> ::flatbuffers::WIPOffset<GroupChanged<'bldr>> {
+        let mut builder = GroupChangedBuilder::new(_fbb);
+        builder.add_epoch(args.epoch);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn epoch(&self) -> i32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i32>(GroupChanged::VT_EPOCH, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn epoch(&self) -> i32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i32>(GroupChanged::VT_EPOCH, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupChanged<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupChangedArgs {
     pub epoch: i32,
 }
+
 impl<'a> Default for GroupChangedArgs {
-  #[inline]
-  fn default() -> Self {
-    GroupChangedArgs {
-      epoch: 0,
+    #[inline]
+    fn default() -> Self {
+        GroupChangedArgs {
+            epoch: 0,
+        }
     }
-  }
 }
 
 pub struct GroupChangedBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupChangedBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: i32) {
-    self.fbb_.push_slot::<i32>(GroupChanged::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupChangedBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupChangedBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: i32) {
+        self.fbb_.push_slot::<i32>(GroupChanged::VT_EPOCH, epoch, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupChanged<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupChangedBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupChangedBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupChanged<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupChanged<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupChanged");
-      ds.field("epoch", &self.epoch());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupChanged");
+        ds.field("epoch", &self.epoch());
+        ds.finish()
+    }
 }
-pub enum GroupOffsetsOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupOffsetsOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupOffsets<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupOffsets<'a> {
-  type Inner = GroupOffsets<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupOffsets<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupOffsets<'a> {
-  pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
-  pub const VT_FIRST: ::flatbuffers::VOffsetT = 6;
+    pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
+    pub const VT_FIRST: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupOffsets { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupOffsetsArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupOffsets<'bldr>> {
-    let mut builder = GroupOffsetsBuilder::new(_fbb);
-    builder.add_first(args.first);
-    if let Some(x) = args.group { builder.add_group(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupOffsets { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupOffsetsArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupOffsets<'bldr>> {
+        let mut builder = GroupOffsetsBuilder::new(_fbb);
+        builder.add_first(args.first);
+        if let Some(x) = args.group { builder.add_group(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn group(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupOffsets::VT_GROUP, None)}
-  }
-  #[inline]
-  pub fn first(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupOffsets::VT_FIRST, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn group(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupOffsets::VT_GROUP, None)}
+    }
+
+    #[inline]
+    pub fn first(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupOffsets::VT_FIRST, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupOffsets<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
-     .visit_field::<u32>("first", Self::VT_FIRST, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+            .visit_field::<u32>("first", Self::VT_FIRST, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupOffsetsArgs<'a> {
     pub group: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub first: u32,
 }
+
 impl<'a> Default for GroupOffsetsArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupOffsetsArgs {
-      group: None,
-      first: 0,
+    #[inline]
+    fn default() -> Self {
+        GroupOffsetsArgs {
+            group: None,
+            first: 0,
+        }
     }
-  }
 }
 
 pub struct GroupOffsetsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupOffsetsBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupOffsets::VT_GROUP, group);
-  }
-  #[inline]
-  pub fn add_first(&mut self, first: u32) {
-    self.fbb_.push_slot::<u32>(GroupOffsets::VT_FIRST, first, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupOffsetsBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupOffsetsBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupOffsets::VT_GROUP, group);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupOffsets<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_first(&mut self, first: u32) {
+        self.fbb_.push_slot::<u32>(GroupOffsets::VT_FIRST, first, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupOffsetsBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupOffsetsBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupOffsets<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupOffsets<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupOffsets");
-      ds.field("group", &self.group());
-      ds.field("first", &self.first());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupOffsets");
+        ds.field("group", &self.group());
+        ds.field("first", &self.first());
+        ds.finish()
+    }
 }
-pub enum GroupOffsetsReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupOffsetsReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupOffsetsReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupOffsetsReply<'a> {
-  type Inner = GroupOffsetsReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupOffsetsReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupOffsetsReply<'a> {
-  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupOffsetsReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupOffsetsReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupOffsetsReply<'bldr>> {
-    let mut builder = GroupOffsetsReplyBuilder::new(_fbb);
-    if let Some(x) = args.partitions { builder.add_partitions(x); }
-    builder.add_more(args.more);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupOffsetsReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupOffsetsReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupOffsetsReply<'bldr>> {
+        let mut builder = GroupOffsetsReplyBuilder::new(_fbb);
+        if let Some(x) = args.partitions { builder.add_partitions(x); }
+        builder.add_more(args.more);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupPartition<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupPartition>>>>(GroupOffsetsReply::VT_PARTITIONS, None)}
-  }
-  #[inline]
-  pub fn more(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(GroupOffsetsReply::VT_MORE, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupPartition<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupPartition>>>>(GroupOffsetsReply::VT_PARTITIONS, None)}
+    }
+
+    #[inline]
+    pub fn more(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(GroupOffsetsReply::VT_MORE, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupOffsetsReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<GroupPartition>>>>("partitions", Self::VT_PARTITIONS, false)?
-     .visit_field::<bool>("more", Self::VT_MORE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<GroupPartition>>>>("partitions", Self::VT_PARTITIONS, false)?
+            .visit_field::<bool>("more", Self::VT_MORE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupOffsetsReplyArgs<'a> {
     pub partitions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupPartition<'a>>>>>,
     pub more: bool,
 }
+
 impl<'a> Default for GroupOffsetsReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupOffsetsReplyArgs {
-      partitions: None,
-      more: false,
+    #[inline]
+    fn default() -> Self {
+        GroupOffsetsReplyArgs {
+            partitions: None,
+            more: false,
+        }
     }
-  }
 }
 
 pub struct GroupOffsetsReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupOffsetsReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<GroupPartition<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupOffsetsReply::VT_PARTITIONS, partitions);
-  }
-  #[inline]
-  pub fn add_more(&mut self, more: bool) {
-    self.fbb_.push_slot::<bool>(GroupOffsetsReply::VT_MORE, more, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupOffsetsReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupOffsetsReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<GroupPartition<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupOffsetsReply::VT_PARTITIONS, partitions);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupOffsetsReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_more(&mut self, more: bool) {
+        self.fbb_.push_slot::<bool>(GroupOffsetsReply::VT_MORE, more, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupOffsetsReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupOffsetsReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupOffsetsReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupOffsetsReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupOffsetsReply");
-      ds.field("partitions", &self.partitions());
-      ds.field("more", &self.more());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupOffsetsReply");
+        ds.field("partitions", &self.partitions());
+        ds.field("more", &self.more());
+        ds.finish()
+    }
 }
-pub enum GroupDescribeOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupDescribeOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupDescribe<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupDescribe<'a> {
-  type Inner = GroupDescribe<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupDescribe<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupDescribe<'a> {
-  pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
+    pub const VT_GROUP: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupDescribe { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupDescribeArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupDescribe<'bldr>> {
-    let mut builder = GroupDescribeBuilder::new(_fbb);
-    if let Some(x) = args.group { builder.add_group(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupDescribe { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupDescribeArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupDescribe<'bldr>> {
+        let mut builder = GroupDescribeBuilder::new(_fbb);
+        if let Some(x) = args.group { builder.add_group(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn group(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDescribe::VT_GROUP, None)}
-  }
+    #[inline]
+    pub fn group(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDescribe::VT_GROUP, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupDescribe<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupDescribeArgs<'a> {
     pub group: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for GroupDescribeArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupDescribeArgs {
-      group: None,
+    #[inline]
+    fn default() -> Self {
+        GroupDescribeArgs {
+            group: None,
+        }
     }
-  }
 }
 
 pub struct GroupDescribeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupDescribeBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribe::VT_GROUP, group);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupDescribeBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupDescribeBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribe::VT_GROUP, group);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupDescribe<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupDescribeBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupDescribeBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupDescribe<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupDescribe<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupDescribe");
-      ds.field("group", &self.group());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupDescribe");
+        ds.field("group", &self.group());
+        ds.finish()
+    }
 }
-pub enum GroupMemberOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupMemberOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupMember<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupMember<'a> {
-  type Inner = GroupMember<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupMember<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupMember<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_INSTANCE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_RACK: ::flatbuffers::VOffsetT = 8;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 10;
-  pub const VT_SUBSCRIPTION: ::flatbuffers::VOffsetT = 12;
-  pub const VT_ASSIGNED: ::flatbuffers::VOffsetT = 14;
-  pub const VT_REVOKING: ::flatbuffers::VOffsetT = 16;
-  pub const VT_TARGET: ::flatbuffers::VOffsetT = 18;
-  pub const VT_SESSION_TIMEOUT_MS: ::flatbuffers::VOffsetT = 20;
-  pub const VT_IS_DISCONNECTED: ::flatbuffers::VOffsetT = 22;
-  pub const VT_CLIENT_ID: ::flatbuffers::VOffsetT = 24;
-  pub const VT_CLIENT_HOST: ::flatbuffers::VOffsetT = 26;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_INSTANCE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_RACK: ::flatbuffers::VOffsetT = 8;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 10;
+    pub const VT_SUBSCRIPTION: ::flatbuffers::VOffsetT = 12;
+    pub const VT_ASSIGNED: ::flatbuffers::VOffsetT = 14;
+    pub const VT_REVOKING: ::flatbuffers::VOffsetT = 16;
+    pub const VT_TARGET: ::flatbuffers::VOffsetT = 18;
+    pub const VT_SESSION_TIMEOUT_MS: ::flatbuffers::VOffsetT = 20;
+    pub const VT_IS_DISCONNECTED: ::flatbuffers::VOffsetT = 22;
+    pub const VT_CLIENT_ID: ::flatbuffers::VOffsetT = 24;
+    pub const VT_CLIENT_HOST: ::flatbuffers::VOffsetT = 26;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupMember { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupMemberArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupMember<'bldr>> {
-    let mut builder = GroupMemberBuilder::new(_fbb);
-    if let Some(x) = args.client_host { builder.add_client_host(x); }
-    if let Some(x) = args.client_id { builder.add_client_id(x); }
-    builder.add_session_timeout_ms(args.session_timeout_ms);
-    builder.add_target(args.target);
-    builder.add_revoking(args.revoking);
-    builder.add_assigned(args.assigned);
-    if let Some(x) = args.subscription { builder.add_subscription(x); }
-    builder.add_epoch(args.epoch);
-    if let Some(x) = args.rack { builder.add_rack(x); }
-    if let Some(x) = args.instance { builder.add_instance(x); }
-    if let Some(x) = args.id { builder.add_id(x); }
-    builder.add_is_disconnected(args.is_disconnected);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupMember { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupMemberArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupMember<'bldr>> {
+        let mut builder = GroupMemberBuilder::new(_fbb);
+        if let Some(x) = args.client_host { builder.add_client_host(x); }
+        if let Some(x) = args.client_id { builder.add_client_id(x); }
+        builder.add_session_timeout_ms(args.session_timeout_ms);
+        builder.add_target(args.target);
+        builder.add_revoking(args.revoking);
+        builder.add_assigned(args.assigned);
+        if let Some(x) = args.subscription { builder.add_subscription(x); }
+        builder.add_epoch(args.epoch);
+        if let Some(x) = args.rack { builder.add_rack(x); }
+        if let Some(x) = args.instance { builder.add_instance(x); }
+        if let Some(x) = args.id { builder.add_id(x); }
+        builder.add_is_disconnected(args.is_disconnected);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_ID, None)}
-  }
-  #[inline]
-  pub fn instance(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_INSTANCE, None)}
-  }
-  #[inline]
-  pub fn rack(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_RACK, None)}
-  }
-  #[inline]
-  pub fn epoch(&self) -> i32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i32>(GroupMember::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn subscription(&self) -> Option<Subscription<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Subscription>>(GroupMember::VT_SUBSCRIPTION, None)}
-  }
-  #[inline]
-  pub fn assigned(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupMember::VT_ASSIGNED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn revoking(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupMember::VT_REVOKING, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn target(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupMember::VT_TARGET, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn session_timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupMember::VT_SESSION_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn is_disconnected(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(GroupMember::VT_IS_DISCONNECTED, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn client_id(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_CLIENT_ID, None)}
-  }
-  #[inline]
-  pub fn client_host(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_CLIENT_HOST, None)}
-  }
+    #[inline]
+    pub fn id(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_ID, None)}
+    }
+
+    #[inline]
+    pub fn instance(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_INSTANCE, None)}
+    }
+
+    #[inline]
+    pub fn rack(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_RACK, None)}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> i32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i32>(GroupMember::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn subscription(&self) -> Option<Subscription<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Subscription>>(GroupMember::VT_SUBSCRIPTION, None)}
+    }
+
+    #[inline]
+    pub fn assigned(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupMember::VT_ASSIGNED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn revoking(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupMember::VT_REVOKING, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn target(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupMember::VT_TARGET, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn session_timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupMember::VT_SESSION_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn is_disconnected(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(GroupMember::VT_IS_DISCONNECTED, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn client_id(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_CLIENT_ID, None)}
+    }
+
+    #[inline]
+    pub fn client_host(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupMember::VT_CLIENT_HOST, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupMember<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("instance", Self::VT_INSTANCE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("rack", Self::VT_RACK, false)?
-     .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<Subscription>>("subscription", Self::VT_SUBSCRIPTION, false)?
-     .visit_field::<u32>("assigned", Self::VT_ASSIGNED, false)?
-     .visit_field::<u32>("revoking", Self::VT_REVOKING, false)?
-     .visit_field::<u32>("target", Self::VT_TARGET, false)?
-     .visit_field::<u32>("session_timeout_ms", Self::VT_SESSION_TIMEOUT_MS, false)?
-     .visit_field::<bool>("is_disconnected", Self::VT_IS_DISCONNECTED, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_id", Self::VT_CLIENT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_host", Self::VT_CLIENT_HOST, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("instance", Self::VT_INSTANCE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("rack", Self::VT_RACK, false)?
+            .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<Subscription>>("subscription", Self::VT_SUBSCRIPTION, false)?
+            .visit_field::<u32>("assigned", Self::VT_ASSIGNED, false)?
+            .visit_field::<u32>("revoking", Self::VT_REVOKING, false)?
+            .visit_field::<u32>("target", Self::VT_TARGET, false)?
+            .visit_field::<u32>("session_timeout_ms", Self::VT_SESSION_TIMEOUT_MS, false)?
+            .visit_field::<bool>("is_disconnected", Self::VT_IS_DISCONNECTED, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_id", Self::VT_CLIENT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_host", Self::VT_CLIENT_HOST, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupMemberArgs<'a> {
     pub id: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub instance: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -2187,205 +2390,228 @@ pub struct GroupMemberArgs<'a> {
     pub client_id: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub client_host: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for GroupMemberArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupMemberArgs {
-      id: None,
-      instance: None,
-      rack: None,
-      epoch: 0,
-      subscription: None,
-      assigned: 0,
-      revoking: 0,
-      target: 0,
-      session_timeout_ms: 0,
-      is_disconnected: false,
-      client_id: None,
-      client_host: None,
+    #[inline]
+    fn default() -> Self {
+        GroupMemberArgs {
+            id: None,
+            instance: None,
+            rack: None,
+            epoch: 0,
+            subscription: None,
+            assigned: 0,
+            revoking: 0,
+            target: 0,
+            session_timeout_ms: 0,
+            is_disconnected: false,
+            client_id: None,
+            client_host: None,
+        }
     }
-  }
 }
 
 pub struct GroupMemberBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupMemberBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_ID, id);
-  }
-  #[inline]
-  pub fn add_instance(&mut self, instance: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_INSTANCE, instance);
-  }
-  #[inline]
-  pub fn add_rack(&mut self, rack: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_RACK, rack);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: i32) {
-    self.fbb_.push_slot::<i32>(GroupMember::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_subscription(&mut self, subscription: ::flatbuffers::WIPOffset<Subscription<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Subscription>>(GroupMember::VT_SUBSCRIPTION, subscription);
-  }
-  #[inline]
-  pub fn add_assigned(&mut self, assigned: u32) {
-    self.fbb_.push_slot::<u32>(GroupMember::VT_ASSIGNED, assigned, 0);
-  }
-  #[inline]
-  pub fn add_revoking(&mut self, revoking: u32) {
-    self.fbb_.push_slot::<u32>(GroupMember::VT_REVOKING, revoking, 0);
-  }
-  #[inline]
-  pub fn add_target(&mut self, target: u32) {
-    self.fbb_.push_slot::<u32>(GroupMember::VT_TARGET, target, 0);
-  }
-  #[inline]
-  pub fn add_session_timeout_ms(&mut self, session_timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(GroupMember::VT_SESSION_TIMEOUT_MS, session_timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_is_disconnected(&mut self, is_disconnected: bool) {
-    self.fbb_.push_slot::<bool>(GroupMember::VT_IS_DISCONNECTED, is_disconnected, false);
-  }
-  #[inline]
-  pub fn add_client_id(&mut self, client_id: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_CLIENT_ID, client_id);
-  }
-  #[inline]
-  pub fn add_client_host(&mut self, client_host: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_CLIENT_HOST, client_host);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupMemberBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupMemberBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_ID, id);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupMember<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_instance(&mut self, instance: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_INSTANCE, instance);
+    }
+
+    #[inline]
+    pub fn add_rack(&mut self, rack: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_RACK, rack);
+    }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: i32) {
+        self.fbb_.push_slot::<i32>(GroupMember::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_subscription(&mut self, subscription: ::flatbuffers::WIPOffset<Subscription<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Subscription>>(GroupMember::VT_SUBSCRIPTION, subscription);
+    }
+
+    #[inline]
+    pub fn add_assigned(&mut self, assigned: u32) {
+        self.fbb_.push_slot::<u32>(GroupMember::VT_ASSIGNED, assigned, 0);
+    }
+
+    #[inline]
+    pub fn add_revoking(&mut self, revoking: u32) {
+        self.fbb_.push_slot::<u32>(GroupMember::VT_REVOKING, revoking, 0);
+    }
+
+    #[inline]
+    pub fn add_target(&mut self, target: u32) {
+        self.fbb_.push_slot::<u32>(GroupMember::VT_TARGET, target, 0);
+    }
+
+    #[inline]
+    pub fn add_session_timeout_ms(&mut self, session_timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(GroupMember::VT_SESSION_TIMEOUT_MS, session_timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_is_disconnected(&mut self, is_disconnected: bool) {
+        self.fbb_.push_slot::<bool>(GroupMember::VT_IS_DISCONNECTED, is_disconnected, false);
+    }
+
+    #[inline]
+    pub fn add_client_id(&mut self, client_id: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_CLIENT_ID, client_id);
+    }
+
+    #[inline]
+    pub fn add_client_host(&mut self, client_host: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupMember::VT_CLIENT_HOST, client_host);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupMemberBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupMemberBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupMember<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupMember<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupMember");
-      ds.field("id", &self.id());
-      ds.field("instance", &self.instance());
-      ds.field("rack", &self.rack());
-      ds.field("epoch", &self.epoch());
-      ds.field("subscription", &self.subscription());
-      ds.field("assigned", &self.assigned());
-      ds.field("revoking", &self.revoking());
-      ds.field("target", &self.target());
-      ds.field("session_timeout_ms", &self.session_timeout_ms());
-      ds.field("is_disconnected", &self.is_disconnected());
-      ds.field("client_id", &self.client_id());
-      ds.field("client_host", &self.client_host());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupMember");
+        ds.field("id", &self.id());
+        ds.field("instance", &self.instance());
+        ds.field("rack", &self.rack());
+        ds.field("epoch", &self.epoch());
+        ds.field("subscription", &self.subscription());
+        ds.field("assigned", &self.assigned());
+        ds.field("revoking", &self.revoking());
+        ds.field("target", &self.target());
+        ds.field("session_timeout_ms", &self.session_timeout_ms());
+        ds.field("is_disconnected", &self.is_disconnected());
+        ds.field("client_id", &self.client_id());
+        ds.field("client_host", &self.client_host());
+        ds.finish()
+    }
 }
-pub enum GroupStandstillOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupStandstillOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupStandstill<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupStandstill<'a> {
-  type Inner = GroupStandstill<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupStandstill<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupStandstill<'a> {
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
-  pub const VT_INDEX: ::flatbuffers::VOffsetT = 6;
-  pub const VT_OFFSET: ::flatbuffers::VOffsetT = 8;
-  pub const VT_REMOVALS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_REASON: ::flatbuffers::VOffsetT = 12;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
+    pub const VT_INDEX: ::flatbuffers::VOffsetT = 6;
+    pub const VT_OFFSET: ::flatbuffers::VOffsetT = 8;
+    pub const VT_REMOVALS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_REASON: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupStandstill { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupStandstillArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupStandstill<'bldr>> {
-    let mut builder = GroupStandstillBuilder::new(_fbb);
-    builder.add_offset(args.offset);
-    if let Some(x) = args.reason { builder.add_reason(x); }
-    builder.add_removals(args.removals);
-    builder.add_index(args.index);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupStandstill { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupStandstillArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupStandstill<'bldr>> {
+        let mut builder = GroupStandstillBuilder::new(_fbb);
+        builder.add_offset(args.offset);
+        if let Some(x) = args.reason { builder.add_reason(x); }
+        builder.add_removals(args.removals);
+        builder.add_index(args.index);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupStandstill::VT_TOPIC, None)}
-  }
-  #[inline]
-  pub fn index(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupStandstill::VT_INDEX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn offset(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(GroupStandstill::VT_OFFSET, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn removals(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupStandstill::VT_REMOVALS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn reason(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupStandstill::VT_REASON, None)}
-  }
+    #[inline]
+    pub fn topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupStandstill::VT_TOPIC, None)}
+    }
+
+    #[inline]
+    pub fn index(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupStandstill::VT_INDEX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(GroupStandstill::VT_OFFSET, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn removals(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupStandstill::VT_REMOVALS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn reason(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupStandstill::VT_REASON, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupStandstill<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
-     .visit_field::<u32>("index", Self::VT_INDEX, false)?
-     .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
-     .visit_field::<u32>("removals", Self::VT_REMOVALS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("reason", Self::VT_REASON, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+            .visit_field::<u32>("index", Self::VT_INDEX, false)?
+            .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
+            .visit_field::<u32>("removals", Self::VT_REMOVALS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("reason", Self::VT_REASON, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupStandstillArgs<'a> {
     pub topic: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub index: u32,
@@ -2393,323 +2619,354 @@ pub struct GroupStandstillArgs<'a> {
     pub removals: u32,
     pub reason: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for GroupStandstillArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupStandstillArgs {
-      topic: None,
-      index: 0,
-      offset: 0,
-      removals: 0,
-      reason: None,
+    #[inline]
+    fn default() -> Self {
+        GroupStandstillArgs {
+            topic: None,
+            index: 0,
+            offset: 0,
+            removals: 0,
+            reason: None,
+        }
     }
-  }
 }
 
 pub struct GroupStandstillBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupStandstillBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupStandstill::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn add_index(&mut self, index: u32) {
-    self.fbb_.push_slot::<u32>(GroupStandstill::VT_INDEX, index, 0);
-  }
-  #[inline]
-  pub fn add_offset(&mut self, offset: u64) {
-    self.fbb_.push_slot::<u64>(GroupStandstill::VT_OFFSET, offset, 0);
-  }
-  #[inline]
-  pub fn add_removals(&mut self, removals: u32) {
-    self.fbb_.push_slot::<u32>(GroupStandstill::VT_REMOVALS, removals, 0);
-  }
-  #[inline]
-  pub fn add_reason(&mut self, reason: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupStandstill::VT_REASON, reason);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupStandstillBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupStandstillBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupStandstill::VT_TOPIC, topic);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupStandstill<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_index(&mut self, index: u32) {
+        self.fbb_.push_slot::<u32>(GroupStandstill::VT_INDEX, index, 0);
+    }
+
+    #[inline]
+    pub fn add_offset(&mut self, offset: u64) {
+        self.fbb_.push_slot::<u64>(GroupStandstill::VT_OFFSET, offset, 0);
+    }
+
+    #[inline]
+    pub fn add_removals(&mut self, removals: u32) {
+        self.fbb_.push_slot::<u32>(GroupStandstill::VT_REMOVALS, removals, 0);
+    }
+
+    #[inline]
+    pub fn add_reason(&mut self, reason: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupStandstill::VT_REASON, reason);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupStandstillBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupStandstillBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupStandstill<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupStandstill<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupStandstill");
-      ds.field("topic", &self.topic());
-      ds.field("index", &self.index());
-      ds.field("offset", &self.offset());
-      ds.field("removals", &self.removals());
-      ds.field("reason", &self.reason());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupStandstill");
+        ds.field("topic", &self.topic());
+        ds.field("index", &self.index());
+        ds.field("offset", &self.offset());
+        ds.field("removals", &self.removals());
+        ds.field("reason", &self.reason());
+        ds.finish()
+    }
 }
-pub enum GroupLossOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupLossOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupLoss<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupLoss<'a> {
-  type Inner = GroupLoss<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupLoss<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupLoss<'a> {
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
-  pub const VT_INDEX: ::flatbuffers::VOffsetT = 6;
-  pub const VT_RECORDS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
+    pub const VT_INDEX: ::flatbuffers::VOffsetT = 6;
+    pub const VT_RECORDS: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupLoss { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupLossArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupLoss<'bldr>> {
-    let mut builder = GroupLossBuilder::new(_fbb);
-    builder.add_records(args.records);
-    builder.add_index(args.index);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupLoss { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupLossArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupLoss<'bldr>> {
+        let mut builder = GroupLossBuilder::new(_fbb);
+        builder.add_records(args.records);
+        builder.add_index(args.index);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupLoss::VT_TOPIC, None)}
-  }
-  #[inline]
-  pub fn index(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupLoss::VT_INDEX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn records(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(GroupLoss::VT_RECORDS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupLoss::VT_TOPIC, None)}
+    }
+
+    #[inline]
+    pub fn index(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupLoss::VT_INDEX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn records(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(GroupLoss::VT_RECORDS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupLoss<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
-     .visit_field::<u32>("index", Self::VT_INDEX, false)?
-     .visit_field::<u64>("records", Self::VT_RECORDS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+            .visit_field::<u32>("index", Self::VT_INDEX, false)?
+            .visit_field::<u64>("records", Self::VT_RECORDS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupLossArgs<'a> {
     pub topic: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub index: u32,
     pub records: u64,
 }
+
 impl<'a> Default for GroupLossArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupLossArgs {
-      topic: None,
-      index: 0,
-      records: 0,
+    #[inline]
+    fn default() -> Self {
+        GroupLossArgs {
+            topic: None,
+            index: 0,
+            records: 0,
+        }
     }
-  }
 }
 
 pub struct GroupLossBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupLossBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupLoss::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn add_index(&mut self, index: u32) {
-    self.fbb_.push_slot::<u32>(GroupLoss::VT_INDEX, index, 0);
-  }
-  #[inline]
-  pub fn add_records(&mut self, records: u64) {
-    self.fbb_.push_slot::<u64>(GroupLoss::VT_RECORDS, records, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupLossBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupLossBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupLoss::VT_TOPIC, topic);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupLoss<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_index(&mut self, index: u32) {
+        self.fbb_.push_slot::<u32>(GroupLoss::VT_INDEX, index, 0);
+    }
+
+    #[inline]
+    pub fn add_records(&mut self, records: u64) {
+        self.fbb_.push_slot::<u64>(GroupLoss::VT_RECORDS, records, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupLossBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupLossBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupLoss<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupLoss<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupLoss");
-      ds.field("topic", &self.topic());
-      ds.field("index", &self.index());
-      ds.field("records", &self.records());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupLoss");
+        ds.field("topic", &self.topic());
+        ds.field("index", &self.index());
+        ds.field("records", &self.records());
+        ds.finish()
+    }
 }
-pub enum GroupDescribeReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupDescribeReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupDescribeReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupDescribeReply<'a> {
-  type Inner = GroupDescribeReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupDescribeReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupDescribeReply<'a> {
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 4;
-  pub const VT_STATE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_MEMBERS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_MISSING_TOPICS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_STANDSTILL: ::flatbuffers::VOffsetT = 12;
-  pub const VT_LOSS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_PROTOCOL_TYPE: ::flatbuffers::VOffsetT = 16;
-  pub const VT_PROTOCOL: ::flatbuffers::VOffsetT = 18;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 4;
+    pub const VT_STATE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_MEMBERS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_MISSING_TOPICS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_STANDSTILL: ::flatbuffers::VOffsetT = 12;
+    pub const VT_LOSS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_PROTOCOL_TYPE: ::flatbuffers::VOffsetT = 16;
+    pub const VT_PROTOCOL: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupDescribeReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupDescribeReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupDescribeReply<'bldr>> {
-    let mut builder = GroupDescribeReplyBuilder::new(_fbb);
-    if let Some(x) = args.protocol { builder.add_protocol(x); }
-    if let Some(x) = args.protocol_type { builder.add_protocol_type(x); }
-    if let Some(x) = args.loss { builder.add_loss(x); }
-    if let Some(x) = args.standstill { builder.add_standstill(x); }
-    if let Some(x) = args.missing_topics { builder.add_missing_topics(x); }
-    if let Some(x) = args.members { builder.add_members(x); }
-    builder.add_epoch(args.epoch);
-    builder.add_state(args.state);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupDescribeReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupDescribeReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupDescribeReply<'bldr>> {
+        let mut builder = GroupDescribeReplyBuilder::new(_fbb);
+        if let Some(x) = args.protocol { builder.add_protocol(x); }
+        if let Some(x) = args.protocol_type { builder.add_protocol_type(x); }
+        if let Some(x) = args.loss { builder.add_loss(x); }
+        if let Some(x) = args.standstill { builder.add_standstill(x); }
+        if let Some(x) = args.missing_topics { builder.add_missing_topics(x); }
+        if let Some(x) = args.members { builder.add_members(x); }
+        builder.add_epoch(args.epoch);
+        builder.add_state(args.state);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn epoch(&self) -> i32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i32>(GroupDescribeReply::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn state(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(GroupDescribeReply::VT_STATE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn members(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupMember<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupMember>>>>(GroupDescribeReply::VT_MEMBERS, None)}
-  }
-  #[inline]
-  pub fn missing_topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(GroupDescribeReply::VT_MISSING_TOPICS, None)}
-  }
-  #[inline]
-  pub fn standstill(&self) -> Option<GroupStandstill<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<GroupStandstill>>(GroupDescribeReply::VT_STANDSTILL, None)}
-  }
-  #[inline]
-  pub fn loss(&self) -> Option<GroupLoss<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<GroupLoss>>(GroupDescribeReply::VT_LOSS, None)}
-  }
-  #[inline]
-  pub fn protocol_type(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDescribeReply::VT_PROTOCOL_TYPE, None)}
-  }
-  #[inline]
-  pub fn protocol(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDescribeReply::VT_PROTOCOL, None)}
-  }
+    #[inline]
+    pub fn epoch(&self) -> i32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i32>(GroupDescribeReply::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn state(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(GroupDescribeReply::VT_STATE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn members(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupMember<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupMember>>>>(GroupDescribeReply::VT_MEMBERS, None)}
+    }
+
+    #[inline]
+    pub fn missing_topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(GroupDescribeReply::VT_MISSING_TOPICS, None)}
+    }
+
+    #[inline]
+    pub fn standstill(&self) -> Option<GroupStandstill<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<GroupStandstill>>(GroupDescribeReply::VT_STANDSTILL, None)}
+    }
+
+    #[inline]
+    pub fn loss(&self) -> Option<GroupLoss<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<GroupLoss>>(GroupDescribeReply::VT_LOSS, None)}
+    }
+
+    #[inline]
+    pub fn protocol_type(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDescribeReply::VT_PROTOCOL_TYPE, None)}
+    }
+
+    #[inline]
+    pub fn protocol(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupDescribeReply::VT_PROTOCOL, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupDescribeReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u8>("state", Self::VT_STATE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<GroupMember>>>>("members", Self::VT_MEMBERS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("missing_topics", Self::VT_MISSING_TOPICS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<GroupStandstill>>("standstill", Self::VT_STANDSTILL, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<GroupLoss>>("loss", Self::VT_LOSS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol_type", Self::VT_PROTOCOL_TYPE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol", Self::VT_PROTOCOL, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<i32>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<u8>("state", Self::VT_STATE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<GroupMember>>>>("members", Self::VT_MEMBERS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("missing_topics", Self::VT_MISSING_TOPICS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<GroupStandstill>>("standstill", Self::VT_STANDSTILL, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<GroupLoss>>("loss", Self::VT_LOSS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol_type", Self::VT_PROTOCOL_TYPE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol", Self::VT_PROTOCOL, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupDescribeReplyArgs<'a> {
     pub epoch: i32,
     pub state: u8,
@@ -2720,304 +2977,334 @@ pub struct GroupDescribeReplyArgs<'a> {
     pub protocol_type: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub protocol: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for GroupDescribeReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupDescribeReplyArgs {
-      epoch: 0,
-      state: 0,
-      members: None,
-      missing_topics: None,
-      standstill: None,
-      loss: None,
-      protocol_type: None,
-      protocol: None,
+    #[inline]
+    fn default() -> Self {
+        GroupDescribeReplyArgs {
+            epoch: 0,
+            state: 0,
+            members: None,
+            missing_topics: None,
+            standstill: None,
+            loss: None,
+            protocol_type: None,
+            protocol: None,
+        }
     }
-  }
 }
 
 pub struct GroupDescribeReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupDescribeReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: i32) {
-    self.fbb_.push_slot::<i32>(GroupDescribeReply::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_state(&mut self, state: u8) {
-    self.fbb_.push_slot::<u8>(GroupDescribeReply::VT_STATE, state, 0);
-  }
-  #[inline]
-  pub fn add_members(&mut self, members: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<GroupMember<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_MEMBERS, members);
-  }
-  #[inline]
-  pub fn add_missing_topics(&mut self, missing_topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_MISSING_TOPICS, missing_topics);
-  }
-  #[inline]
-  pub fn add_standstill(&mut self, standstill: ::flatbuffers::WIPOffset<GroupStandstill<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<GroupStandstill>>(GroupDescribeReply::VT_STANDSTILL, standstill);
-  }
-  #[inline]
-  pub fn add_loss(&mut self, loss: ::flatbuffers::WIPOffset<GroupLoss<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<GroupLoss>>(GroupDescribeReply::VT_LOSS, loss);
-  }
-  #[inline]
-  pub fn add_protocol_type(&mut self, protocol_type: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_PROTOCOL_TYPE, protocol_type);
-  }
-  #[inline]
-  pub fn add_protocol(&mut self, protocol: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_PROTOCOL, protocol);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupDescribeReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupDescribeReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: i32) {
+        self.fbb_.push_slot::<i32>(GroupDescribeReply::VT_EPOCH, epoch, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupDescribeReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_state(&mut self, state: u8) {
+        self.fbb_.push_slot::<u8>(GroupDescribeReply::VT_STATE, state, 0);
+    }
+
+    #[inline]
+    pub fn add_members(&mut self, members: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<GroupMember<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_MEMBERS, members);
+    }
+
+    #[inline]
+    pub fn add_missing_topics(&mut self, missing_topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_MISSING_TOPICS, missing_topics);
+    }
+
+    #[inline]
+    pub fn add_standstill(&mut self, standstill: ::flatbuffers::WIPOffset<GroupStandstill<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<GroupStandstill>>(GroupDescribeReply::VT_STANDSTILL, standstill);
+    }
+
+    #[inline]
+    pub fn add_loss(&mut self, loss: ::flatbuffers::WIPOffset<GroupLoss<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<GroupLoss>>(GroupDescribeReply::VT_LOSS, loss);
+    }
+
+    #[inline]
+    pub fn add_protocol_type(&mut self, protocol_type: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_PROTOCOL_TYPE, protocol_type);
+    }
+
+    #[inline]
+    pub fn add_protocol(&mut self, protocol: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupDescribeReply::VT_PROTOCOL, protocol);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupDescribeReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupDescribeReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupDescribeReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupDescribeReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupDescribeReply");
-      ds.field("epoch", &self.epoch());
-      ds.field("state", &self.state());
-      ds.field("members", &self.members());
-      ds.field("missing_topics", &self.missing_topics());
-      ds.field("standstill", &self.standstill());
-      ds.field("loss", &self.loss());
-      ds.field("protocol_type", &self.protocol_type());
-      ds.field("protocol", &self.protocol());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupDescribeReply");
+        ds.field("epoch", &self.epoch());
+        ds.field("state", &self.state());
+        ds.field("members", &self.members());
+        ds.field("missing_topics", &self.missing_topics());
+        ds.field("standstill", &self.standstill());
+        ds.field("loss", &self.loss());
+        ds.field("protocol_type", &self.protocol_type());
+        ds.field("protocol", &self.protocol());
+        ds.finish()
+    }
 }
-pub enum GroupListOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupListOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupList<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupList<'a> {
-  type Inner = GroupList<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupList<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupList<'a> {
-  pub const VT_HOME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_AFTER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_HOME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_AFTER: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupList { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupListArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupList<'bldr>> {
-    let mut builder = GroupListBuilder::new(_fbb);
-    if let Some(x) = args.after { builder.add_after(x); }
-    builder.add_home(args.home);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupList { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupListArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupList<'bldr>> {
+        let mut builder = GroupListBuilder::new(_fbb);
+        if let Some(x) = args.after { builder.add_after(x); }
+        builder.add_home(args.home);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn home(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupList::VT_HOME, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn after(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupList::VT_AFTER, None)}
-  }
+    #[inline]
+    pub fn home(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupList::VT_HOME, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn after(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupList::VT_AFTER, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupList<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("home", Self::VT_HOME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("after", Self::VT_AFTER, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("home", Self::VT_HOME, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("after", Self::VT_AFTER, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupListArgs<'a> {
     pub home: u32,
     pub after: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for GroupListArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupListArgs {
-      home: 0,
-      after: None,
+    #[inline]
+    fn default() -> Self {
+        GroupListArgs {
+            home: 0,
+            after: None,
+        }
     }
-  }
 }
 
 pub struct GroupListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupListBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_home(&mut self, home: u32) {
-    self.fbb_.push_slot::<u32>(GroupList::VT_HOME, home, 0);
-  }
-  #[inline]
-  pub fn add_after(&mut self, after: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupList::VT_AFTER, after);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupListBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupListBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_home(&mut self, home: u32) {
+        self.fbb_.push_slot::<u32>(GroupList::VT_HOME, home, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupList<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_after(&mut self, after: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupList::VT_AFTER, after);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupListBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupListBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupList<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupList<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupList");
-      ds.field("home", &self.home());
-      ds.field("after", &self.after());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupList");
+        ds.field("home", &self.home());
+        ds.field("after", &self.after());
+        ds.finish()
+    }
 }
-pub enum GroupSummaryOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupSummaryOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupSummary<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupSummary<'a> {
-  type Inner = GroupSummary<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupSummary<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupSummary<'a> {
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_STATE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_MEMBERS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_PROTOCOL_TYPE: ::flatbuffers::VOffsetT = 10;
-  pub const VT_ACCOUNT: ::flatbuffers::VOffsetT = 12;
-  pub const VT_IDLE_MS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_STATE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_MEMBERS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_PROTOCOL_TYPE: ::flatbuffers::VOffsetT = 10;
+    pub const VT_ACCOUNT: ::flatbuffers::VOffsetT = 12;
+    pub const VT_IDLE_MS: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupSummary { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupSummaryArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupSummary<'bldr>> {
-    let mut builder = GroupSummaryBuilder::new(_fbb);
-    builder.add_idle_ms(args.idle_ms);
-    if let Some(x) = args.account { builder.add_account(x); }
-    if let Some(x) = args.protocol_type { builder.add_protocol_type(x); }
-    builder.add_members(args.members);
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.add_state(args.state);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupSummary { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupSummaryArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupSummary<'bldr>> {
+        let mut builder = GroupSummaryBuilder::new(_fbb);
+        builder.add_idle_ms(args.idle_ms);
+        if let Some(x) = args.account { builder.add_account(x); }
+        if let Some(x) = args.protocol_type { builder.add_protocol_type(x); }
+        builder.add_members(args.members);
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.add_state(args.state);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupSummary::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn state(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(GroupSummary::VT_STATE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn members(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(GroupSummary::VT_MEMBERS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn protocol_type(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupSummary::VT_PROTOCOL_TYPE, None)}
-  }
-  #[inline]
-  pub fn account(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupSummary::VT_ACCOUNT, None)}
-  }
-  #[inline]
-  pub fn idle_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(GroupSummary::VT_IDLE_MS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupSummary::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn state(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(GroupSummary::VT_STATE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn members(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(GroupSummary::VT_MEMBERS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn protocol_type(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupSummary::VT_PROTOCOL_TYPE, None)}
+    }
+
+    #[inline]
+    pub fn account(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(GroupSummary::VT_ACCOUNT, None)}
+    }
+
+    #[inline]
+    pub fn idle_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(GroupSummary::VT_IDLE_MS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupSummary<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u8>("state", Self::VT_STATE, false)?
-     .visit_field::<u32>("members", Self::VT_MEMBERS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol_type", Self::VT_PROTOCOL_TYPE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("account", Self::VT_ACCOUNT, false)?
-     .visit_field::<u64>("idle_ms", Self::VT_IDLE_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<u8>("state", Self::VT_STATE, false)?
+            .visit_field::<u32>("members", Self::VT_MEMBERS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("protocol_type", Self::VT_PROTOCOL_TYPE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("account", Self::VT_ACCOUNT, false)?
+            .visit_field::<u64>("idle_ms", Self::VT_IDLE_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupSummaryArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub state: u8,
@@ -3026,186 +3313,205 @@ pub struct GroupSummaryArgs<'a> {
     pub account: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub idle_ms: u64,
 }
+
 impl<'a> Default for GroupSummaryArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupSummaryArgs {
-      name: None,
-      state: 0,
-      members: 0,
-      protocol_type: None,
-      account: None,
-      idle_ms: 0,
+    #[inline]
+    fn default() -> Self {
+        GroupSummaryArgs {
+            name: None,
+            state: 0,
+            members: 0,
+            protocol_type: None,
+            account: None,
+            idle_ms: 0,
+        }
     }
-  }
 }
 
 pub struct GroupSummaryBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupSummaryBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupSummary::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_state(&mut self, state: u8) {
-    self.fbb_.push_slot::<u8>(GroupSummary::VT_STATE, state, 0);
-  }
-  #[inline]
-  pub fn add_members(&mut self, members: u32) {
-    self.fbb_.push_slot::<u32>(GroupSummary::VT_MEMBERS, members, 0);
-  }
-  #[inline]
-  pub fn add_protocol_type(&mut self, protocol_type: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupSummary::VT_PROTOCOL_TYPE, protocol_type);
-  }
-  #[inline]
-  pub fn add_account(&mut self, account: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupSummary::VT_ACCOUNT, account);
-  }
-  #[inline]
-  pub fn add_idle_ms(&mut self, idle_ms: u64) {
-    self.fbb_.push_slot::<u64>(GroupSummary::VT_IDLE_MS, idle_ms, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupSummaryBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupSummaryBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupSummary::VT_NAME, name);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupSummary<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_state(&mut self, state: u8) {
+        self.fbb_.push_slot::<u8>(GroupSummary::VT_STATE, state, 0);
+    }
+
+    #[inline]
+    pub fn add_members(&mut self, members: u32) {
+        self.fbb_.push_slot::<u32>(GroupSummary::VT_MEMBERS, members, 0);
+    }
+
+    #[inline]
+    pub fn add_protocol_type(&mut self, protocol_type: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupSummary::VT_PROTOCOL_TYPE, protocol_type);
+    }
+
+    #[inline]
+    pub fn add_account(&mut self, account: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupSummary::VT_ACCOUNT, account);
+    }
+
+    #[inline]
+    pub fn add_idle_ms(&mut self, idle_ms: u64) {
+        self.fbb_.push_slot::<u64>(GroupSummary::VT_IDLE_MS, idle_ms, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupSummaryBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupSummaryBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupSummary<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupSummary<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupSummary");
-      ds.field("name", &self.name());
-      ds.field("state", &self.state());
-      ds.field("members", &self.members());
-      ds.field("protocol_type", &self.protocol_type());
-      ds.field("account", &self.account());
-      ds.field("idle_ms", &self.idle_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupSummary");
+        ds.field("name", &self.name());
+        ds.field("state", &self.state());
+        ds.field("members", &self.members());
+        ds.field("protocol_type", &self.protocol_type());
+        ds.field("account", &self.account());
+        ds.field("idle_ms", &self.idle_ms());
+        ds.finish()
+    }
 }
-pub enum GroupListReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum GroupListReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct GroupListReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for GroupListReply<'a> {
-  type Inner = GroupListReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = GroupListReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> GroupListReply<'a> {
-  pub const VT_GROUPS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_GROUPS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    GroupListReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args GroupListReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<GroupListReply<'bldr>> {
-    let mut builder = GroupListReplyBuilder::new(_fbb);
-    if let Some(x) = args.groups { builder.add_groups(x); }
-    builder.add_more(args.more);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        GroupListReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args GroupListReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<GroupListReply<'bldr>> {
+        let mut builder = GroupListReplyBuilder::new(_fbb);
+        if let Some(x) = args.groups { builder.add_groups(x); }
+        builder.add_more(args.more);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn groups(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupSummary<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupSummary>>>>(GroupListReply::VT_GROUPS, None)}
-  }
-  #[inline]
-  pub fn more(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(GroupListReply::VT_MORE, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn groups(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupSummary<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupSummary>>>>(GroupListReply::VT_GROUPS, None)}
+    }
+
+    #[inline]
+    pub fn more(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(GroupListReply::VT_MORE, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for GroupListReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<GroupSummary>>>>("groups", Self::VT_GROUPS, false)?
-     .visit_field::<bool>("more", Self::VT_MORE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<GroupSummary>>>>("groups", Self::VT_GROUPS, false)?
+            .visit_field::<bool>("more", Self::VT_MORE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct GroupListReplyArgs<'a> {
     pub groups: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<GroupSummary<'a>>>>>,
     pub more: bool,
 }
+
 impl<'a> Default for GroupListReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    GroupListReplyArgs {
-      groups: None,
-      more: false,
+    #[inline]
+    fn default() -> Self {
+        GroupListReplyArgs {
+            groups: None,
+            more: false,
+        }
     }
-  }
 }
 
 pub struct GroupListReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> GroupListReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_groups(&mut self, groups: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<GroupSummary<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupListReply::VT_GROUPS, groups);
-  }
-  #[inline]
-  pub fn add_more(&mut self, more: bool) {
-    self.fbb_.push_slot::<bool>(GroupListReply::VT_MORE, more, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupListReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    GroupListReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_groups(&mut self, groups: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<GroupSummary<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(GroupListReply::VT_GROUPS, groups);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupListReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_more(&mut self, more: bool) {
+        self.fbb_.push_slot::<bool>(GroupListReply::VT_MORE, more, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> GroupListReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        GroupListReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<GroupListReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for GroupListReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("GroupListReply");
-      ds.field("groups", &self.groups());
-      ds.field("more", &self.more());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("GroupListReply");
+        ds.field("groups", &self.groups());
+        ds.field("more", &self.more());
+        ds.finish()
+    }
 }

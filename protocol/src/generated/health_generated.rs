@@ -2,188 +2,201 @@
 // @generated
 extern crate alloc;
 
-
 pub enum HealthOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct Health<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Health<'a> {
-  type Inner = Health<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Health<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Health<'a> {
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Health { _tab: table }
+    }
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Health { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    _args: &'args HealthArgs
-  ) -> ::flatbuffers::WIPOffset<Health<'bldr>> {
-    let mut builder = HealthBuilder::new(_fbb);
-    builder.finish()
-  }
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        _args: &'args HealthArgs
+    ) -> ::flatbuffers::WIPOffset<Health<'bldr>> {
+        let mut builder = HealthBuilder::new(_fbb);
+        builder.finish()
+    }
 
 }
 
 impl ::flatbuffers::Verifiable for Health<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct HealthArgs {
 }
+
 impl<'a> Default for HealthArgs {
-  #[inline]
-  fn default() -> Self {
-    HealthArgs {
+    #[inline]
+    fn default() -> Self {
+        HealthArgs {
+        }
     }
-  }
 }
 
 pub struct HealthBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HealthBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealthBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    HealthBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealthBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        HealthBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Health<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Health<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Health<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Health");
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Health");
+        ds.finish()
+    }
 }
-pub enum FindingOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum FindingOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct Finding<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Finding<'a> {
-  type Inner = Finding<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Finding<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Finding<'a> {
-  pub const VT_CONDITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_SEVERITY: ::flatbuffers::VOffsetT = 6;
-  pub const VT_SUMMARY: ::flatbuffers::VOffsetT = 8;
-  pub const VT_ADVICE: ::flatbuffers::VOffsetT = 10;
-  pub const VT_SINCE_MS: ::flatbuffers::VOffsetT = 12;
-  pub const VT_SUBJECT: ::flatbuffers::VOffsetT = 14;
+    pub const VT_CONDITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_SEVERITY: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SUMMARY: ::flatbuffers::VOffsetT = 8;
+    pub const VT_ADVICE: ::flatbuffers::VOffsetT = 10;
+    pub const VT_SINCE_MS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_SUBJECT: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Finding { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args FindingArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Finding<'bldr>> {
-    let mut builder = FindingBuilder::new(_fbb);
-    builder.add_since_ms(args.since_ms);
-    if let Some(x) = args.subject { builder.add_subject(x); }
-    if let Some(x) = args.advice { builder.add_advice(x); }
-    if let Some(x) = args.summary { builder.add_summary(x); }
-    if let Some(x) = args.condition { builder.add_condition(x); }
-    builder.add_severity(args.severity);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Finding { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args FindingArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Finding<'bldr>> {
+        let mut builder = FindingBuilder::new(_fbb);
+        builder.add_since_ms(args.since_ms);
+        if let Some(x) = args.subject { builder.add_subject(x); }
+        if let Some(x) = args.advice { builder.add_advice(x); }
+        if let Some(x) = args.summary { builder.add_summary(x); }
+        if let Some(x) = args.condition { builder.add_condition(x); }
+        builder.add_severity(args.severity);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn condition(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Finding::VT_CONDITION, None)}
-  }
-  #[inline]
-  pub fn severity(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(Finding::VT_SEVERITY, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn summary(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Finding::VT_SUMMARY, None)}
-  }
-  #[inline]
-  pub fn advice(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Finding::VT_ADVICE, None)}
-  }
-  #[inline]
-  pub fn since_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(Finding::VT_SINCE_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn subject(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Finding::VT_SUBJECT, None)}
-  }
+    #[inline]
+    pub fn condition(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Finding::VT_CONDITION, None)}
+    }
+
+    #[inline]
+    pub fn severity(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(Finding::VT_SEVERITY, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn summary(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Finding::VT_SUMMARY, None)}
+    }
+
+    #[inline]
+    pub fn advice(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Finding::VT_ADVICE, None)}
+    }
+
+    #[inline]
+    pub fn since_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(Finding::VT_SINCE_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn subject(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Finding::VT_SUBJECT, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Finding<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("condition", Self::VT_CONDITION, false)?
-     .visit_field::<u8>("severity", Self::VT_SEVERITY, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("summary", Self::VT_SUMMARY, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("advice", Self::VT_ADVICE, false)?
-     .visit_field::<i64>("since_ms", Self::VT_SINCE_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("subject", Self::VT_SUBJECT, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("condition", Self::VT_CONDITION, false)?
+            .visit_field::<u8>("severity", Self::VT_SEVERITY, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("summary", Self::VT_SUMMARY, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("advice", Self::VT_ADVICE, false)?
+            .visit_field::<i64>("since_ms", Self::VT_SINCE_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("subject", Self::VT_SUBJECT, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct FindingArgs<'a> {
     pub condition: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub severity: u8,
@@ -192,439 +205,482 @@ pub struct FindingArgs<'a> {
     pub since_ms: i64,
     pub subject: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for FindingArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    FindingArgs {
-      condition: None,
-      severity: 0,
-      summary: None,
-      advice: None,
-      since_ms: 0,
-      subject: None,
+    #[inline]
+    fn default() -> Self {
+        FindingArgs {
+            condition: None,
+            severity: 0,
+            summary: None,
+            advice: None,
+            since_ms: 0,
+            subject: None,
+        }
     }
-  }
 }
 
 pub struct FindingBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> FindingBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_condition(&mut self, condition: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Finding::VT_CONDITION, condition);
-  }
-  #[inline]
-  pub fn add_severity(&mut self, severity: u8) {
-    self.fbb_.push_slot::<u8>(Finding::VT_SEVERITY, severity, 0);
-  }
-  #[inline]
-  pub fn add_summary(&mut self, summary: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Finding::VT_SUMMARY, summary);
-  }
-  #[inline]
-  pub fn add_advice(&mut self, advice: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Finding::VT_ADVICE, advice);
-  }
-  #[inline]
-  pub fn add_since_ms(&mut self, since_ms: i64) {
-    self.fbb_.push_slot::<i64>(Finding::VT_SINCE_MS, since_ms, 0);
-  }
-  #[inline]
-  pub fn add_subject(&mut self, subject: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Finding::VT_SUBJECT, subject);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> FindingBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    FindingBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_condition(&mut self, condition: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Finding::VT_CONDITION, condition);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Finding<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_severity(&mut self, severity: u8) {
+        self.fbb_.push_slot::<u8>(Finding::VT_SEVERITY, severity, 0);
+    }
+
+    #[inline]
+    pub fn add_summary(&mut self, summary: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Finding::VT_SUMMARY, summary);
+    }
+
+    #[inline]
+    pub fn add_advice(&mut self, advice: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Finding::VT_ADVICE, advice);
+    }
+
+    #[inline]
+    pub fn add_since_ms(&mut self, since_ms: i64) {
+        self.fbb_.push_slot::<i64>(Finding::VT_SINCE_MS, since_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_subject(&mut self, subject: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Finding::VT_SUBJECT, subject);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> FindingBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        FindingBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Finding<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Finding<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Finding");
-      ds.field("condition", &self.condition());
-      ds.field("severity", &self.severity());
-      ds.field("summary", &self.summary());
-      ds.field("advice", &self.advice());
-      ds.field("since_ms", &self.since_ms());
-      ds.field("subject", &self.subject());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Finding");
+        ds.field("condition", &self.condition());
+        ds.field("severity", &self.severity());
+        ds.field("summary", &self.summary());
+        ds.field("advice", &self.advice());
+        ds.field("since_ms", &self.since_ms());
+        ds.field("subject", &self.subject());
+        ds.finish()
+    }
 }
-pub enum PeerOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum PeerOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct Peer<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Peer<'a> {
-  type Inner = Peer<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Peer<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Peer<'a> {
-  pub const VT_BROKER: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ADDRESS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_IS_REACHABLE: ::flatbuffers::VOffsetT = 8;
+    pub const VT_BROKER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ADDRESS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_IS_REACHABLE: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Peer { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args PeerArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Peer<'bldr>> {
-    let mut builder = PeerBuilder::new(_fbb);
-    if let Some(x) = args.address { builder.add_address(x); }
-    builder.add_broker(args.broker);
-    builder.add_is_reachable(args.is_reachable);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Peer { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args PeerArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Peer<'bldr>> {
+        let mut builder = PeerBuilder::new(_fbb);
+        if let Some(x) = args.address { builder.add_address(x); }
+        builder.add_broker(args.broker);
+        builder.add_is_reachable(args.is_reachable);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn broker(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(Peer::VT_BROKER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn address(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Peer::VT_ADDRESS, None)}
-  }
-  #[inline]
-  pub fn is_reachable(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(Peer::VT_IS_REACHABLE, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn broker(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(Peer::VT_BROKER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn address(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Peer::VT_ADDRESS, None)}
+    }
+
+    #[inline]
+    pub fn is_reachable(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(Peer::VT_IS_REACHABLE, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Peer<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("broker", Self::VT_BROKER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
-     .visit_field::<bool>("is_reachable", Self::VT_IS_REACHABLE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("broker", Self::VT_BROKER, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
+            .visit_field::<bool>("is_reachable", Self::VT_IS_REACHABLE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct PeerArgs<'a> {
     pub broker: u32,
     pub address: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub is_reachable: bool,
 }
+
 impl<'a> Default for PeerArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    PeerArgs {
-      broker: 0,
-      address: None,
-      is_reachable: false,
+    #[inline]
+    fn default() -> Self {
+        PeerArgs {
+            broker: 0,
+            address: None,
+            is_reachable: false,
+        }
     }
-  }
 }
 
 pub struct PeerBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PeerBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_broker(&mut self, broker: u32) {
-    self.fbb_.push_slot::<u32>(Peer::VT_BROKER, broker, 0);
-  }
-  #[inline]
-  pub fn add_address(&mut self, address: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Peer::VT_ADDRESS, address);
-  }
-  #[inline]
-  pub fn add_is_reachable(&mut self, is_reachable: bool) {
-    self.fbb_.push_slot::<bool>(Peer::VT_IS_REACHABLE, is_reachable, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PeerBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    PeerBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_broker(&mut self, broker: u32) {
+        self.fbb_.push_slot::<u32>(Peer::VT_BROKER, broker, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Peer<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_address(&mut self, address: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Peer::VT_ADDRESS, address);
+    }
+
+    #[inline]
+    pub fn add_is_reachable(&mut self, is_reachable: bool) {
+        self.fbb_.push_slot::<bool>(Peer::VT_IS_REACHABLE, is_reachable, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PeerBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        PeerBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Peer<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Peer<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Peer");
-      ds.field("broker", &self.broker());
-      ds.field("address", &self.address());
-      ds.field("is_reachable", &self.is_reachable());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Peer");
+        ds.field("broker", &self.broker());
+        ds.field("address", &self.address());
+        ds.field("is_reachable", &self.is_reachable());
+        ds.finish()
+    }
 }
-pub enum BucketActivityOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum BucketActivityOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct BucketActivity<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for BucketActivity<'a> {
-  type Inner = BucketActivity<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = BucketActivity<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> BucketActivity<'a> {
-  pub const VT_BACKLOG_BYTES: ::flatbuffers::VOffsetT = 4;
-  pub const VT_HISTORY_BYTES: ::flatbuffers::VOffsetT = 6;
-  pub const VT_BACKUP_BYTES: ::flatbuffers::VOffsetT = 8;
-  pub const VT_EVICTED_PARTITIONS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_LANES_UNKNOWN: ::flatbuffers::VOffsetT = 12;
-  pub const VT_SECONDS_UNTIL_FULL: ::flatbuffers::VOffsetT = 14;
-  pub const VT_PUTS: ::flatbuffers::VOffsetT = 16;
-  pub const VT_GETS: ::flatbuffers::VOffsetT = 18;
-  pub const VT_LISTS: ::flatbuffers::VOffsetT = 20;
-  pub const VT_DELETED_OBJECTS: ::flatbuffers::VOffsetT = 22;
-  pub const VT_PUT_BYTES: ::flatbuffers::VOffsetT = 24;
-  pub const VT_GET_BYTES: ::flatbuffers::VOffsetT = 26;
-  pub const VT_FAILURES: ::flatbuffers::VOffsetT = 28;
-  pub const VT_UPLOAD_FAILURE: ::flatbuffers::VOffsetT = 30;
-  pub const VT_READ_FAILURE: ::flatbuffers::VOffsetT = 32;
-  pub const VT_POINT_FAILURE: ::flatbuffers::VOffsetT = 34;
-  pub const VT_INSPECTION_FAILURE: ::flatbuffers::VOffsetT = 36;
-  pub const VT_INSPECTION_DONE: ::flatbuffers::VOffsetT = 38;
-  pub const VT_INSPECTION_TOTAL: ::flatbuffers::VOffsetT = 40;
+    pub const VT_BACKLOG_BYTES: ::flatbuffers::VOffsetT = 4;
+    pub const VT_HISTORY_BYTES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_BACKUP_BYTES: ::flatbuffers::VOffsetT = 8;
+    pub const VT_EVICTED_PARTITIONS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_LANES_UNKNOWN: ::flatbuffers::VOffsetT = 12;
+    pub const VT_SECONDS_UNTIL_FULL: ::flatbuffers::VOffsetT = 14;
+    pub const VT_PUTS: ::flatbuffers::VOffsetT = 16;
+    pub const VT_GETS: ::flatbuffers::VOffsetT = 18;
+    pub const VT_LISTS: ::flatbuffers::VOffsetT = 20;
+    pub const VT_DELETED_OBJECTS: ::flatbuffers::VOffsetT = 22;
+    pub const VT_PUT_BYTES: ::flatbuffers::VOffsetT = 24;
+    pub const VT_GET_BYTES: ::flatbuffers::VOffsetT = 26;
+    pub const VT_FAILURES: ::flatbuffers::VOffsetT = 28;
+    pub const VT_UPLOAD_FAILURE: ::flatbuffers::VOffsetT = 30;
+    pub const VT_READ_FAILURE: ::flatbuffers::VOffsetT = 32;
+    pub const VT_POINT_FAILURE: ::flatbuffers::VOffsetT = 34;
+    pub const VT_INSPECTION_FAILURE: ::flatbuffers::VOffsetT = 36;
+    pub const VT_INSPECTION_DONE: ::flatbuffers::VOffsetT = 38;
+    pub const VT_INSPECTION_TOTAL: ::flatbuffers::VOffsetT = 40;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    BucketActivity { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args BucketActivityArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<BucketActivity<'bldr>> {
-    let mut builder = BucketActivityBuilder::new(_fbb);
-    builder.add_inspection_total(args.inspection_total);
-    builder.add_inspection_done(args.inspection_done);
-    builder.add_failures(args.failures);
-    builder.add_get_bytes(args.get_bytes);
-    builder.add_put_bytes(args.put_bytes);
-    builder.add_deleted_objects(args.deleted_objects);
-    builder.add_lists(args.lists);
-    builder.add_gets(args.gets);
-    builder.add_puts(args.puts);
-    if let Some(x) = args.seconds_until_full { builder.add_seconds_until_full(x); }
-    builder.add_backup_bytes(args.backup_bytes);
-    builder.add_history_bytes(args.history_bytes);
-    builder.add_backlog_bytes(args.backlog_bytes);
-    if let Some(x) = args.inspection_failure { builder.add_inspection_failure(x); }
-    if let Some(x) = args.point_failure { builder.add_point_failure(x); }
-    if let Some(x) = args.read_failure { builder.add_read_failure(x); }
-    if let Some(x) = args.upload_failure { builder.add_upload_failure(x); }
-    builder.add_lanes_unknown(args.lanes_unknown);
-    builder.add_evicted_partitions(args.evicted_partitions);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        BucketActivity { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args BucketActivityArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<BucketActivity<'bldr>> {
+        let mut builder = BucketActivityBuilder::new(_fbb);
+        builder.add_inspection_total(args.inspection_total);
+        builder.add_inspection_done(args.inspection_done);
+        builder.add_failures(args.failures);
+        builder.add_get_bytes(args.get_bytes);
+        builder.add_put_bytes(args.put_bytes);
+        builder.add_deleted_objects(args.deleted_objects);
+        builder.add_lists(args.lists);
+        builder.add_gets(args.gets);
+        builder.add_puts(args.puts);
+        if let Some(x) = args.seconds_until_full { builder.add_seconds_until_full(x); }
+        builder.add_backup_bytes(args.backup_bytes);
+        builder.add_history_bytes(args.history_bytes);
+        builder.add_backlog_bytes(args.backlog_bytes);
+        if let Some(x) = args.inspection_failure { builder.add_inspection_failure(x); }
+        if let Some(x) = args.point_failure { builder.add_point_failure(x); }
+        if let Some(x) = args.read_failure { builder.add_read_failure(x); }
+        if let Some(x) = args.upload_failure { builder.add_upload_failure(x); }
+        builder.add_lanes_unknown(args.lanes_unknown);
+        builder.add_evicted_partitions(args.evicted_partitions);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn backlog_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_BACKLOG_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn history_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_HISTORY_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn backup_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_BACKUP_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn evicted_partitions(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(BucketActivity::VT_EVICTED_PARTITIONS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lanes_unknown(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(BucketActivity::VT_LANES_UNKNOWN, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn seconds_until_full(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_SECONDS_UNTIL_FULL, None)}
-  }
-  #[inline]
-  pub fn puts(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_PUTS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn gets(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_GETS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lists(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_LISTS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn deleted_objects(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_DELETED_OBJECTS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn put_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_PUT_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn get_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_GET_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn failures(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_FAILURES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn upload_failure(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketActivity::VT_UPLOAD_FAILURE, None)}
-  }
-  #[inline]
-  pub fn read_failure(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketActivity::VT_READ_FAILURE, None)}
-  }
-  #[inline]
-  pub fn point_failure(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketActivity::VT_POINT_FAILURE, None)}
-  }
-  #[inline]
-  pub fn inspection_failure(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketActivity::VT_INSPECTION_FAILURE, None)}
-  }
-  #[inline]
-  pub fn inspection_done(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_INSPECTION_DONE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn inspection_total(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketActivity::VT_INSPECTION_TOTAL, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn backlog_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_BACKLOG_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn history_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_HISTORY_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn backup_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_BACKUP_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn evicted_partitions(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(BucketActivity::VT_EVICTED_PARTITIONS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lanes_unknown(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(BucketActivity::VT_LANES_UNKNOWN, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn seconds_until_full(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_SECONDS_UNTIL_FULL, None)}
+    }
+
+    #[inline]
+    pub fn puts(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_PUTS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn gets(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_GETS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lists(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_LISTS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn deleted_objects(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_DELETED_OBJECTS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn put_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_PUT_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn get_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_GET_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn failures(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_FAILURES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn upload_failure(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketActivity::VT_UPLOAD_FAILURE, None)}
+    }
+
+    #[inline]
+    pub fn read_failure(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketActivity::VT_READ_FAILURE, None)}
+    }
+
+    #[inline]
+    pub fn point_failure(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketActivity::VT_POINT_FAILURE, None)}
+    }
+
+    #[inline]
+    pub fn inspection_failure(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketActivity::VT_INSPECTION_FAILURE, None)}
+    }
+
+    #[inline]
+    pub fn inspection_done(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_INSPECTION_DONE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn inspection_total(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketActivity::VT_INSPECTION_TOTAL, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for BucketActivity<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("backlog_bytes", Self::VT_BACKLOG_BYTES, false)?
-     .visit_field::<u64>("history_bytes", Self::VT_HISTORY_BYTES, false)?
-     .visit_field::<u64>("backup_bytes", Self::VT_BACKUP_BYTES, false)?
-     .visit_field::<u32>("evicted_partitions", Self::VT_EVICTED_PARTITIONS, false)?
-     .visit_field::<u32>("lanes_unknown", Self::VT_LANES_UNKNOWN, false)?
-     .visit_field::<u64>("seconds_until_full", Self::VT_SECONDS_UNTIL_FULL, false)?
-     .visit_field::<u64>("puts", Self::VT_PUTS, false)?
-     .visit_field::<u64>("gets", Self::VT_GETS, false)?
-     .visit_field::<u64>("lists", Self::VT_LISTS, false)?
-     .visit_field::<u64>("deleted_objects", Self::VT_DELETED_OBJECTS, false)?
-     .visit_field::<u64>("put_bytes", Self::VT_PUT_BYTES, false)?
-     .visit_field::<u64>("get_bytes", Self::VT_GET_BYTES, false)?
-     .visit_field::<u64>("failures", Self::VT_FAILURES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("upload_failure", Self::VT_UPLOAD_FAILURE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("read_failure", Self::VT_READ_FAILURE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("point_failure", Self::VT_POINT_FAILURE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("inspection_failure", Self::VT_INSPECTION_FAILURE, false)?
-     .visit_field::<u64>("inspection_done", Self::VT_INSPECTION_DONE, false)?
-     .visit_field::<u64>("inspection_total", Self::VT_INSPECTION_TOTAL, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("backlog_bytes", Self::VT_BACKLOG_BYTES, false)?
+            .visit_field::<u64>("history_bytes", Self::VT_HISTORY_BYTES, false)?
+            .visit_field::<u64>("backup_bytes", Self::VT_BACKUP_BYTES, false)?
+            .visit_field::<u32>("evicted_partitions", Self::VT_EVICTED_PARTITIONS, false)?
+            .visit_field::<u32>("lanes_unknown", Self::VT_LANES_UNKNOWN, false)?
+            .visit_field::<u64>("seconds_until_full", Self::VT_SECONDS_UNTIL_FULL, false)?
+            .visit_field::<u64>("puts", Self::VT_PUTS, false)?
+            .visit_field::<u64>("gets", Self::VT_GETS, false)?
+            .visit_field::<u64>("lists", Self::VT_LISTS, false)?
+            .visit_field::<u64>("deleted_objects", Self::VT_DELETED_OBJECTS, false)?
+            .visit_field::<u64>("put_bytes", Self::VT_PUT_BYTES, false)?
+            .visit_field::<u64>("get_bytes", Self::VT_GET_BYTES, false)?
+            .visit_field::<u64>("failures", Self::VT_FAILURES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("upload_failure", Self::VT_UPLOAD_FAILURE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("read_failure", Self::VT_READ_FAILURE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("point_failure", Self::VT_POINT_FAILURE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("inspection_failure", Self::VT_INSPECTION_FAILURE, false)?
+            .visit_field::<u64>("inspection_done", Self::VT_INSPECTION_DONE, false)?
+            .visit_field::<u64>("inspection_total", Self::VT_INSPECTION_TOTAL, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct BucketActivityArgs<'a> {
     pub backlog_bytes: u64,
     pub history_bytes: u64,
@@ -646,257 +702,288 @@ pub struct BucketActivityArgs<'a> {
     pub inspection_done: u64,
     pub inspection_total: u64,
 }
+
 impl<'a> Default for BucketActivityArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    BucketActivityArgs {
-      backlog_bytes: 0,
-      history_bytes: 0,
-      backup_bytes: 0,
-      evicted_partitions: 0,
-      lanes_unknown: 0,
-      seconds_until_full: None,
-      puts: 0,
-      gets: 0,
-      lists: 0,
-      deleted_objects: 0,
-      put_bytes: 0,
-      get_bytes: 0,
-      failures: 0,
-      upload_failure: None,
-      read_failure: None,
-      point_failure: None,
-      inspection_failure: None,
-      inspection_done: 0,
-      inspection_total: 0,
+    #[inline]
+    fn default() -> Self {
+        BucketActivityArgs {
+            backlog_bytes: 0,
+            history_bytes: 0,
+            backup_bytes: 0,
+            evicted_partitions: 0,
+            lanes_unknown: 0,
+            seconds_until_full: None,
+            puts: 0,
+            gets: 0,
+            lists: 0,
+            deleted_objects: 0,
+            put_bytes: 0,
+            get_bytes: 0,
+            failures: 0,
+            upload_failure: None,
+            read_failure: None,
+            point_failure: None,
+            inspection_failure: None,
+            inspection_done: 0,
+            inspection_total: 0,
+        }
     }
-  }
 }
 
 pub struct BucketActivityBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BucketActivityBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_backlog_bytes(&mut self, backlog_bytes: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_BACKLOG_BYTES, backlog_bytes, 0);
-  }
-  #[inline]
-  pub fn add_history_bytes(&mut self, history_bytes: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_HISTORY_BYTES, history_bytes, 0);
-  }
-  #[inline]
-  pub fn add_backup_bytes(&mut self, backup_bytes: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_BACKUP_BYTES, backup_bytes, 0);
-  }
-  #[inline]
-  pub fn add_evicted_partitions(&mut self, evicted_partitions: u32) {
-    self.fbb_.push_slot::<u32>(BucketActivity::VT_EVICTED_PARTITIONS, evicted_partitions, 0);
-  }
-  #[inline]
-  pub fn add_lanes_unknown(&mut self, lanes_unknown: u32) {
-    self.fbb_.push_slot::<u32>(BucketActivity::VT_LANES_UNKNOWN, lanes_unknown, 0);
-  }
-  #[inline]
-  pub fn add_seconds_until_full(&mut self, seconds_until_full: u64) {
-    self.fbb_.push_slot_always::<u64>(BucketActivity::VT_SECONDS_UNTIL_FULL, seconds_until_full);
-  }
-  #[inline]
-  pub fn add_puts(&mut self, puts: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_PUTS, puts, 0);
-  }
-  #[inline]
-  pub fn add_gets(&mut self, gets: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_GETS, gets, 0);
-  }
-  #[inline]
-  pub fn add_lists(&mut self, lists: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_LISTS, lists, 0);
-  }
-  #[inline]
-  pub fn add_deleted_objects(&mut self, deleted_objects: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_DELETED_OBJECTS, deleted_objects, 0);
-  }
-  #[inline]
-  pub fn add_put_bytes(&mut self, put_bytes: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_PUT_BYTES, put_bytes, 0);
-  }
-  #[inline]
-  pub fn add_get_bytes(&mut self, get_bytes: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_GET_BYTES, get_bytes, 0);
-  }
-  #[inline]
-  pub fn add_failures(&mut self, failures: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_FAILURES, failures, 0);
-  }
-  #[inline]
-  pub fn add_upload_failure(&mut self, upload_failure: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketActivity::VT_UPLOAD_FAILURE, upload_failure);
-  }
-  #[inline]
-  pub fn add_read_failure(&mut self, read_failure: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketActivity::VT_READ_FAILURE, read_failure);
-  }
-  #[inline]
-  pub fn add_point_failure(&mut self, point_failure: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketActivity::VT_POINT_FAILURE, point_failure);
-  }
-  #[inline]
-  pub fn add_inspection_failure(&mut self, inspection_failure: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketActivity::VT_INSPECTION_FAILURE, inspection_failure);
-  }
-  #[inline]
-  pub fn add_inspection_done(&mut self, inspection_done: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_INSPECTION_DONE, inspection_done, 0);
-  }
-  #[inline]
-  pub fn add_inspection_total(&mut self, inspection_total: u64) {
-    self.fbb_.push_slot::<u64>(BucketActivity::VT_INSPECTION_TOTAL, inspection_total, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketActivityBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    BucketActivityBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_backlog_bytes(&mut self, backlog_bytes: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_BACKLOG_BYTES, backlog_bytes, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketActivity<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_history_bytes(&mut self, history_bytes: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_HISTORY_BYTES, history_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_backup_bytes(&mut self, backup_bytes: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_BACKUP_BYTES, backup_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_evicted_partitions(&mut self, evicted_partitions: u32) {
+        self.fbb_.push_slot::<u32>(BucketActivity::VT_EVICTED_PARTITIONS, evicted_partitions, 0);
+    }
+
+    #[inline]
+    pub fn add_lanes_unknown(&mut self, lanes_unknown: u32) {
+        self.fbb_.push_slot::<u32>(BucketActivity::VT_LANES_UNKNOWN, lanes_unknown, 0);
+    }
+
+    #[inline]
+    pub fn add_seconds_until_full(&mut self, seconds_until_full: u64) {
+        self.fbb_.push_slot_always::<u64>(BucketActivity::VT_SECONDS_UNTIL_FULL, seconds_until_full);
+    }
+
+    #[inline]
+    pub fn add_puts(&mut self, puts: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_PUTS, puts, 0);
+    }
+
+    #[inline]
+    pub fn add_gets(&mut self, gets: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_GETS, gets, 0);
+    }
+
+    #[inline]
+    pub fn add_lists(&mut self, lists: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_LISTS, lists, 0);
+    }
+
+    #[inline]
+    pub fn add_deleted_objects(&mut self, deleted_objects: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_DELETED_OBJECTS, deleted_objects, 0);
+    }
+
+    #[inline]
+    pub fn add_put_bytes(&mut self, put_bytes: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_PUT_BYTES, put_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_get_bytes(&mut self, get_bytes: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_GET_BYTES, get_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_failures(&mut self, failures: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_FAILURES, failures, 0);
+    }
+
+    #[inline]
+    pub fn add_upload_failure(&mut self, upload_failure: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketActivity::VT_UPLOAD_FAILURE, upload_failure);
+    }
+
+    #[inline]
+    pub fn add_read_failure(&mut self, read_failure: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketActivity::VT_READ_FAILURE, read_failure);
+    }
+
+    #[inline]
+    pub fn add_point_failure(&mut self, point_failure: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketActivity::VT_POINT_FAILURE, point_failure);
+    }
+
+    #[inline]
+    pub fn add_inspection_failure(&mut self, inspection_failure: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketActivity::VT_INSPECTION_FAILURE, inspection_failure);
+    }
+
+    #[inline]
+    pub fn add_inspection_done(&mut self, inspection_done: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_INSPECTION_DONE, inspection_done, 0);
+    }
+
+    #[inline]
+    pub fn add_inspection_total(&mut self, inspection_total: u64) {
+        self.fbb_.push_slot::<u64>(BucketActivity::VT_INSPECTION_TOTAL, inspection_total, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketActivityBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        BucketActivityBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketActivity<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for BucketActivity<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("BucketActivity");
-      ds.field("backlog_bytes", &self.backlog_bytes());
-      ds.field("history_bytes", &self.history_bytes());
-      ds.field("backup_bytes", &self.backup_bytes());
-      ds.field("evicted_partitions", &self.evicted_partitions());
-      ds.field("lanes_unknown", &self.lanes_unknown());
-      ds.field("seconds_until_full", &self.seconds_until_full());
-      ds.field("puts", &self.puts());
-      ds.field("gets", &self.gets());
-      ds.field("lists", &self.lists());
-      ds.field("deleted_objects", &self.deleted_objects());
-      ds.field("put_bytes", &self.put_bytes());
-      ds.field("get_bytes", &self.get_bytes());
-      ds.field("failures", &self.failures());
-      ds.field("upload_failure", &self.upload_failure());
-      ds.field("read_failure", &self.read_failure());
-      ds.field("point_failure", &self.point_failure());
-      ds.field("inspection_failure", &self.inspection_failure());
-      ds.field("inspection_done", &self.inspection_done());
-      ds.field("inspection_total", &self.inspection_total());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("BucketActivity");
+        ds.field("backlog_bytes", &self.backlog_bytes());
+        ds.field("history_bytes", &self.history_bytes());
+        ds.field("backup_bytes", &self.backup_bytes());
+        ds.field("evicted_partitions", &self.evicted_partitions());
+        ds.field("lanes_unknown", &self.lanes_unknown());
+        ds.field("seconds_until_full", &self.seconds_until_full());
+        ds.field("puts", &self.puts());
+        ds.field("gets", &self.gets());
+        ds.field("lists", &self.lists());
+        ds.field("deleted_objects", &self.deleted_objects());
+        ds.field("put_bytes", &self.put_bytes());
+        ds.field("get_bytes", &self.get_bytes());
+        ds.field("failures", &self.failures());
+        ds.field("upload_failure", &self.upload_failure());
+        ds.field("read_failure", &self.read_failure());
+        ds.field("point_failure", &self.point_failure());
+        ds.field("inspection_failure", &self.inspection_failure());
+        ds.field("inspection_done", &self.inspection_done());
+        ds.field("inspection_total", &self.inspection_total());
+        ds.finish()
+    }
 }
-pub enum TopicLoadOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicLoadOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicLoad<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicLoad<'a> {
-  type Inner = TopicLoad<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicLoad<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicLoad<'a> {
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
-  pub const VT_LANE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_SHARD: ::flatbuffers::VOffsetT = 8;
-  pub const VT_RECORDS_IN: ::flatbuffers::VOffsetT = 10;
-  pub const VT_BYTES_IN: ::flatbuffers::VOffsetT = 12;
-  pub const VT_BYTES_OUT: ::flatbuffers::VOffsetT = 14;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
+    pub const VT_LANE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SHARD: ::flatbuffers::VOffsetT = 8;
+    pub const VT_RECORDS_IN: ::flatbuffers::VOffsetT = 10;
+    pub const VT_BYTES_IN: ::flatbuffers::VOffsetT = 12;
+    pub const VT_BYTES_OUT: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicLoad { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicLoadArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicLoad<'bldr>> {
-    let mut builder = TopicLoadBuilder::new(_fbb);
-    builder.add_bytes_out(args.bytes_out);
-    builder.add_bytes_in(args.bytes_in);
-    builder.add_records_in(args.records_in);
-    builder.add_lane(args.lane);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.add_shard(args.shard);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicLoad { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicLoadArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicLoad<'bldr>> {
+        let mut builder = TopicLoadBuilder::new(_fbb);
+        builder.add_bytes_out(args.bytes_out);
+        builder.add_bytes_in(args.bytes_in);
+        builder.add_records_in(args.records_in);
+        builder.add_lane(args.lane);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.add_shard(args.shard);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicLoad::VT_TOPIC, None)}
-  }
-  #[inline]
-  pub fn lane(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicLoad::VT_LANE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn shard(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(TopicLoad::VT_SHARD, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn records_in(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicLoad::VT_RECORDS_IN, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes_in(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicLoad::VT_BYTES_IN, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes_out(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicLoad::VT_BYTES_OUT, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicLoad::VT_TOPIC, None)}
+    }
+
+    #[inline]
+    pub fn lane(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicLoad::VT_LANE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn shard(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(TopicLoad::VT_SHARD, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn records_in(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicLoad::VT_RECORDS_IN, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes_in(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicLoad::VT_BYTES_IN, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes_out(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicLoad::VT_BYTES_OUT, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicLoad<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
-     .visit_field::<u32>("lane", Self::VT_LANE, false)?
-     .visit_field::<u16>("shard", Self::VT_SHARD, false)?
-     .visit_field::<u64>("records_in", Self::VT_RECORDS_IN, false)?
-     .visit_field::<u64>("bytes_in", Self::VT_BYTES_IN, false)?
-     .visit_field::<u64>("bytes_out", Self::VT_BYTES_OUT, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+            .visit_field::<u32>("lane", Self::VT_LANE, false)?
+            .visit_field::<u16>("shard", Self::VT_SHARD, false)?
+            .visit_field::<u64>("records_in", Self::VT_RECORDS_IN, false)?
+            .visit_field::<u64>("bytes_in", Self::VT_BYTES_IN, false)?
+            .visit_field::<u64>("bytes_out", Self::VT_BYTES_OUT, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicLoadArgs<'a> {
     pub topic: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub lane: u32,
@@ -905,189 +992,208 @@ pub struct TopicLoadArgs<'a> {
     pub bytes_in: u64,
     pub bytes_out: u64,
 }
+
 impl<'a> Default for TopicLoadArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicLoadArgs {
-      topic: None,
-      lane: 0,
-      shard: 0,
-      records_in: 0,
-      bytes_in: 0,
-      bytes_out: 0,
+    #[inline]
+    fn default() -> Self {
+        TopicLoadArgs {
+            topic: None,
+            lane: 0,
+            shard: 0,
+            records_in: 0,
+            bytes_in: 0,
+            bytes_out: 0,
+        }
     }
-  }
 }
 
 pub struct TopicLoadBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicLoadBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicLoad::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn add_lane(&mut self, lane: u32) {
-    self.fbb_.push_slot::<u32>(TopicLoad::VT_LANE, lane, 0);
-  }
-  #[inline]
-  pub fn add_shard(&mut self, shard: u16) {
-    self.fbb_.push_slot::<u16>(TopicLoad::VT_SHARD, shard, 0);
-  }
-  #[inline]
-  pub fn add_records_in(&mut self, records_in: u64) {
-    self.fbb_.push_slot::<u64>(TopicLoad::VT_RECORDS_IN, records_in, 0);
-  }
-  #[inline]
-  pub fn add_bytes_in(&mut self, bytes_in: u64) {
-    self.fbb_.push_slot::<u64>(TopicLoad::VT_BYTES_IN, bytes_in, 0);
-  }
-  #[inline]
-  pub fn add_bytes_out(&mut self, bytes_out: u64) {
-    self.fbb_.push_slot::<u64>(TopicLoad::VT_BYTES_OUT, bytes_out, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicLoadBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicLoadBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicLoad::VT_TOPIC, topic);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicLoad<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_lane(&mut self, lane: u32) {
+        self.fbb_.push_slot::<u32>(TopicLoad::VT_LANE, lane, 0);
+    }
+
+    #[inline]
+    pub fn add_shard(&mut self, shard: u16) {
+        self.fbb_.push_slot::<u16>(TopicLoad::VT_SHARD, shard, 0);
+    }
+
+    #[inline]
+    pub fn add_records_in(&mut self, records_in: u64) {
+        self.fbb_.push_slot::<u64>(TopicLoad::VT_RECORDS_IN, records_in, 0);
+    }
+
+    #[inline]
+    pub fn add_bytes_in(&mut self, bytes_in: u64) {
+        self.fbb_.push_slot::<u64>(TopicLoad::VT_BYTES_IN, bytes_in, 0);
+    }
+
+    #[inline]
+    pub fn add_bytes_out(&mut self, bytes_out: u64) {
+        self.fbb_.push_slot::<u64>(TopicLoad::VT_BYTES_OUT, bytes_out, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicLoadBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicLoadBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicLoad<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicLoad<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicLoad");
-      ds.field("topic", &self.topic());
-      ds.field("lane", &self.lane());
-      ds.field("shard", &self.shard());
-      ds.field("records_in", &self.records_in());
-      ds.field("bytes_in", &self.bytes_in());
-      ds.field("bytes_out", &self.bytes_out());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicLoad");
+        ds.field("topic", &self.topic());
+        ds.field("lane", &self.lane());
+        ds.field("shard", &self.shard());
+        ds.field("records_in", &self.records_in());
+        ds.field("bytes_in", &self.bytes_in());
+        ds.field("bytes_out", &self.bytes_out());
+        ds.finish()
+    }
 }
-pub enum HealthReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum HealthReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct HealthReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for HealthReply<'a> {
-  type Inner = HealthReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = HealthReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> HealthReply<'a> {
-  pub const VT_BROKER: ::flatbuffers::VOffsetT = 4;
-  pub const VT_FINDINGS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_PEERS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_UNEVEN_LOAD: ::flatbuffers::VOffsetT = 10;
-  pub const VT_BUCKET: ::flatbuffers::VOffsetT = 12;
-  pub const VT_TOPIC_LOADS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_CLUSTER: ::flatbuffers::VOffsetT = 16;
+    pub const VT_BROKER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_FINDINGS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PEERS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_UNEVEN_LOAD: ::flatbuffers::VOffsetT = 10;
+    pub const VT_BUCKET: ::flatbuffers::VOffsetT = 12;
+    pub const VT_TOPIC_LOADS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_CLUSTER: ::flatbuffers::VOffsetT = 16;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    HealthReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args HealthReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<HealthReply<'bldr>> {
-    let mut builder = HealthReplyBuilder::new(_fbb);
-    if let Some(x) = args.cluster { builder.add_cluster(x); }
-    if let Some(x) = args.topic_loads { builder.add_topic_loads(x); }
-    if let Some(x) = args.bucket { builder.add_bucket(x); }
-    if let Some(x) = args.uneven_load { builder.add_uneven_load(x); }
-    if let Some(x) = args.peers { builder.add_peers(x); }
-    if let Some(x) = args.findings { builder.add_findings(x); }
-    builder.add_broker(args.broker);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        HealthReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args HealthReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<HealthReply<'bldr>> {
+        let mut builder = HealthReplyBuilder::new(_fbb);
+        if let Some(x) = args.cluster { builder.add_cluster(x); }
+        if let Some(x) = args.topic_loads { builder.add_topic_loads(x); }
+        if let Some(x) = args.bucket { builder.add_bucket(x); }
+        if let Some(x) = args.uneven_load { builder.add_uneven_load(x); }
+        if let Some(x) = args.peers { builder.add_peers(x); }
+        if let Some(x) = args.findings { builder.add_findings(x); }
+        builder.add_broker(args.broker);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn broker(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(HealthReply::VT_BROKER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn findings(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Finding<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Finding>>>>(HealthReply::VT_FINDINGS, None)}
-  }
-  #[inline]
-  pub fn peers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Peer<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Peer>>>>(HealthReply::VT_PEERS, None)}
-  }
-  #[inline]
-  pub fn uneven_load(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HealthReply::VT_UNEVEN_LOAD, None)}
-  }
-  #[inline]
-  pub fn bucket(&self) -> Option<BucketActivity<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<BucketActivity>>(HealthReply::VT_BUCKET, None)}
-  }
-  #[inline]
-  pub fn topic_loads(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad>>>>(HealthReply::VT_TOPIC_LOADS, None)}
-  }
-  #[inline]
-  pub fn cluster(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HealthReply::VT_CLUSTER, None)}
-  }
+    #[inline]
+    pub fn broker(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(HealthReply::VT_BROKER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn findings(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Finding<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Finding>>>>(HealthReply::VT_FINDINGS, None)}
+    }
+
+    #[inline]
+    pub fn peers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Peer<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Peer>>>>(HealthReply::VT_PEERS, None)}
+    }
+
+    #[inline]
+    pub fn uneven_load(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HealthReply::VT_UNEVEN_LOAD, None)}
+    }
+
+    #[inline]
+    pub fn bucket(&self) -> Option<BucketActivity<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<BucketActivity>>(HealthReply::VT_BUCKET, None)}
+    }
+
+    #[inline]
+    pub fn topic_loads(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad>>>>(HealthReply::VT_TOPIC_LOADS, None)}
+    }
+
+    #[inline]
+    pub fn cluster(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HealthReply::VT_CLUSTER, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for HealthReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("broker", Self::VT_BROKER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Finding>>>>("findings", Self::VT_FINDINGS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Peer>>>>("peers", Self::VT_PEERS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("uneven_load", Self::VT_UNEVEN_LOAD, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<BucketActivity>>("bucket", Self::VT_BUCKET, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TopicLoad>>>>("topic_loads", Self::VT_TOPIC_LOADS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("cluster", Self::VT_CLUSTER, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("broker", Self::VT_BROKER, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Finding>>>>("findings", Self::VT_FINDINGS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Peer>>>>("peers", Self::VT_PEERS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("uneven_load", Self::VT_UNEVEN_LOAD, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<BucketActivity>>("bucket", Self::VT_BUCKET, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TopicLoad>>>>("topic_loads", Self::VT_TOPIC_LOADS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("cluster", Self::VT_CLUSTER, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct HealthReplyArgs<'a> {
     pub broker: u32,
     pub findings: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Finding<'a>>>>>,
@@ -1097,383 +1203,420 @@ pub struct HealthReplyArgs<'a> {
     pub topic_loads: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicLoad<'a>>>>>,
     pub cluster: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for HealthReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    HealthReplyArgs {
-      broker: 0,
-      findings: None,
-      peers: None,
-      uneven_load: None,
-      bucket: None,
-      topic_loads: None,
-      cluster: None,
+    #[inline]
+    fn default() -> Self {
+        HealthReplyArgs {
+            broker: 0,
+            findings: None,
+            peers: None,
+            uneven_load: None,
+            bucket: None,
+            topic_loads: None,
+            cluster: None,
+        }
     }
-  }
 }
 
 pub struct HealthReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HealthReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_broker(&mut self, broker: u32) {
-    self.fbb_.push_slot::<u32>(HealthReply::VT_BROKER, broker, 0);
-  }
-  #[inline]
-  pub fn add_findings(&mut self, findings: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Finding<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_FINDINGS, findings);
-  }
-  #[inline]
-  pub fn add_peers(&mut self, peers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Peer<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_PEERS, peers);
-  }
-  #[inline]
-  pub fn add_uneven_load(&mut self, uneven_load: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_UNEVEN_LOAD, uneven_load);
-  }
-  #[inline]
-  pub fn add_bucket(&mut self, bucket: ::flatbuffers::WIPOffset<BucketActivity<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<BucketActivity>>(HealthReply::VT_BUCKET, bucket);
-  }
-  #[inline]
-  pub fn add_topic_loads(&mut self, topic_loads: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TopicLoad<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_TOPIC_LOADS, topic_loads);
-  }
-  #[inline]
-  pub fn add_cluster(&mut self, cluster: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_CLUSTER, cluster);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealthReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    HealthReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_broker(&mut self, broker: u32) {
+        self.fbb_.push_slot::<u32>(HealthReply::VT_BROKER, broker, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<HealthReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_findings(&mut self, findings: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Finding<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_FINDINGS, findings);
+    }
+
+    #[inline]
+    pub fn add_peers(&mut self, peers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Peer<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_PEERS, peers);
+    }
+
+    #[inline]
+    pub fn add_uneven_load(&mut self, uneven_load: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_UNEVEN_LOAD, uneven_load);
+    }
+
+    #[inline]
+    pub fn add_bucket(&mut self, bucket: ::flatbuffers::WIPOffset<BucketActivity<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<BucketActivity>>(HealthReply::VT_BUCKET, bucket);
+    }
+
+    #[inline]
+    pub fn add_topic_loads(&mut self, topic_loads: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TopicLoad<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_TOPIC_LOADS, topic_loads);
+    }
+
+    #[inline]
+    pub fn add_cluster(&mut self, cluster: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HealthReply::VT_CLUSTER, cluster);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HealthReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        HealthReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<HealthReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for HealthReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("HealthReply");
-      ds.field("broker", &self.broker());
-      ds.field("findings", &self.findings());
-      ds.field("peers", &self.peers());
-      ds.field("uneven_load", &self.uneven_load());
-      ds.field("bucket", &self.bucket());
-      ds.field("topic_loads", &self.topic_loads());
-      ds.field("cluster", &self.cluster());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("HealthReply");
+        ds.field("broker", &self.broker());
+        ds.field("findings", &self.findings());
+        ds.field("peers", &self.peers());
+        ds.field("uneven_load", &self.uneven_load());
+        ds.field("bucket", &self.bucket());
+        ds.field("topic_loads", &self.topic_loads());
+        ds.field("cluster", &self.cluster());
+        ds.finish()
+    }
 }
-pub enum BucketStatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum BucketStatusOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct BucketStatus<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for BucketStatus<'a> {
-  type Inner = BucketStatus<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = BucketStatus<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> BucketStatus<'a> {
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        BucketStatus { _tab: table }
+    }
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    BucketStatus { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    _args: &'args BucketStatusArgs
-  ) -> ::flatbuffers::WIPOffset<BucketStatus<'bldr>> {
-    let mut builder = BucketStatusBuilder::new(_fbb);
-    builder.finish()
-  }
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        _args: &'args BucketStatusArgs
+    ) -> ::flatbuffers::WIPOffset<BucketStatus<'bldr>> {
+        let mut builder = BucketStatusBuilder::new(_fbb);
+        builder.finish()
+    }
 
 }
 
 impl ::flatbuffers::Verifiable for BucketStatus<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct BucketStatusArgs {
 }
+
 impl<'a> Default for BucketStatusArgs {
-  #[inline]
-  fn default() -> Self {
-    BucketStatusArgs {
+    #[inline]
+    fn default() -> Self {
+        BucketStatusArgs {
+        }
     }
-  }
 }
 
 pub struct BucketStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BucketStatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketStatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    BucketStatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketStatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        BucketStatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketStatus<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketStatus<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for BucketStatus<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("BucketStatus");
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("BucketStatus");
+        ds.finish()
+    }
 }
-pub enum BucketStatusReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum BucketStatusReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct BucketStatusReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for BucketStatusReply<'a> {
-  type Inner = BucketStatusReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = BucketStatusReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> BucketStatusReply<'a> {
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_NOW_MS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_STATE: ::flatbuffers::VOffsetT = 8;
-  pub const VT_URL: ::flatbuffers::VOffsetT = 10;
-  pub const VT_REASON: ::flatbuffers::VOffsetT = 12;
-  pub const VT_GENERATION: ::flatbuffers::VOffsetT = 14;
-  pub const VT_LOCAL_RETENTION_MS: ::flatbuffers::VOffsetT = 16;
-  pub const VT_POINT_INTERVAL_MS: ::flatbuffers::VOffsetT = 18;
-  pub const VT_POINTS_KEPT_MS: ::flatbuffers::VOffsetT = 20;
-  pub const VT_IS_HELD: ::flatbuffers::VOffsetT = 22;
-  pub const VT_POINT_NUMBER: ::flatbuffers::VOffsetT = 24;
-  pub const VT_POINT_TIME_MS: ::flatbuffers::VOffsetT = 26;
-  pub const VT_POINT_VERSION: ::flatbuffers::VOffsetT = 28;
-  pub const VT_INTEGRITY: ::flatbuffers::VOffsetT = 30;
-  pub const VT_FINDING: ::flatbuffers::VOffsetT = 32;
-  pub const VT_INSPECTED_AT_MS: ::flatbuffers::VOffsetT = 34;
-  pub const VT_VERIFIED_VERSION: ::flatbuffers::VOffsetT = 36;
-  pub const VT_ACTIVITY: ::flatbuffers::VOffsetT = 38;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_NOW_MS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_STATE: ::flatbuffers::VOffsetT = 8;
+    pub const VT_URL: ::flatbuffers::VOffsetT = 10;
+    pub const VT_REASON: ::flatbuffers::VOffsetT = 12;
+    pub const VT_GENERATION: ::flatbuffers::VOffsetT = 14;
+    pub const VT_LOCAL_RETENTION_MS: ::flatbuffers::VOffsetT = 16;
+    pub const VT_POINT_INTERVAL_MS: ::flatbuffers::VOffsetT = 18;
+    pub const VT_POINTS_KEPT_MS: ::flatbuffers::VOffsetT = 20;
+    pub const VT_IS_HELD: ::flatbuffers::VOffsetT = 22;
+    pub const VT_POINT_NUMBER: ::flatbuffers::VOffsetT = 24;
+    pub const VT_POINT_TIME_MS: ::flatbuffers::VOffsetT = 26;
+    pub const VT_POINT_VERSION: ::flatbuffers::VOffsetT = 28;
+    pub const VT_INTEGRITY: ::flatbuffers::VOffsetT = 30;
+    pub const VT_FINDING: ::flatbuffers::VOffsetT = 32;
+    pub const VT_INSPECTED_AT_MS: ::flatbuffers::VOffsetT = 34;
+    pub const VT_VERIFIED_VERSION: ::flatbuffers::VOffsetT = 36;
+    pub const VT_ACTIVITY: ::flatbuffers::VOffsetT = 38;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    BucketStatusReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args BucketStatusReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<BucketStatusReply<'bldr>> {
-    let mut builder = BucketStatusReplyBuilder::new(_fbb);
-    builder.add_verified_version(args.verified_version);
-    builder.add_inspected_at_ms(args.inspected_at_ms);
-    builder.add_point_version(args.point_version);
-    builder.add_point_time_ms(args.point_time_ms);
-    builder.add_point_number(args.point_number);
-    builder.add_points_kept_ms(args.points_kept_ms);
-    builder.add_point_interval_ms(args.point_interval_ms);
-    builder.add_local_retention_ms(args.local_retention_ms);
-    builder.add_generation(args.generation);
-    builder.add_now_ms(args.now_ms);
-    builder.add_version(args.version);
-    if let Some(x) = args.activity { builder.add_activity(x); }
-    if let Some(x) = args.finding { builder.add_finding(x); }
-    if let Some(x) = args.reason { builder.add_reason(x); }
-    if let Some(x) = args.url { builder.add_url(x); }
-    builder.add_integrity(args.integrity);
-    builder.add_is_held(args.is_held);
-    builder.add_state(args.state);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        BucketStatusReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args BucketStatusReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<BucketStatusReply<'bldr>> {
+        let mut builder = BucketStatusReplyBuilder::new(_fbb);
+        builder.add_verified_version(args.verified_version);
+        builder.add_inspected_at_ms(args.inspected_at_ms);
+        builder.add_point_version(args.point_version);
+        builder.add_point_time_ms(args.point_time_ms);
+        builder.add_point_number(args.point_number);
+        builder.add_points_kept_ms(args.points_kept_ms);
+        builder.add_point_interval_ms(args.point_interval_ms);
+        builder.add_local_retention_ms(args.local_retention_ms);
+        builder.add_generation(args.generation);
+        builder.add_now_ms(args.now_ms);
+        builder.add_version(args.version);
+        if let Some(x) = args.activity { builder.add_activity(x); }
+        if let Some(x) = args.finding { builder.add_finding(x); }
+        if let Some(x) = args.reason { builder.add_reason(x); }
+        if let Some(x) = args.url { builder.add_url(x); }
+        builder.add_integrity(args.integrity);
+        builder.add_is_held(args.is_held);
+        builder.add_state(args.state);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketStatusReply::VT_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn now_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(BucketStatusReply::VT_NOW_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn state(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(BucketStatusReply::VT_STATE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn url(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketStatusReply::VT_URL, None)}
-  }
-  #[inline]
-  pub fn reason(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketStatusReply::VT_REASON, None)}
-  }
-  #[inline]
-  pub fn generation(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketStatusReply::VT_GENERATION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn local_retention_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketStatusReply::VT_LOCAL_RETENTION_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn point_interval_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketStatusReply::VT_POINT_INTERVAL_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn points_kept_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketStatusReply::VT_POINTS_KEPT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn is_held(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(BucketStatusReply::VT_IS_HELD, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn point_number(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketStatusReply::VT_POINT_NUMBER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn point_time_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(BucketStatusReply::VT_POINT_TIME_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn point_version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketStatusReply::VT_POINT_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn integrity(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(BucketStatusReply::VT_INTEGRITY, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn finding(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketStatusReply::VT_FINDING, None)}
-  }
-  #[inline]
-  pub fn inspected_at_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(BucketStatusReply::VT_INSPECTED_AT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn verified_version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketStatusReply::VT_VERIFIED_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn activity(&self) -> Option<BucketActivity<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<BucketActivity>>(BucketStatusReply::VT_ACTIVITY, None)}
-  }
+    #[inline]
+    pub fn version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketStatusReply::VT_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn now_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(BucketStatusReply::VT_NOW_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn state(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(BucketStatusReply::VT_STATE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn url(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketStatusReply::VT_URL, None)}
+    }
+
+    #[inline]
+    pub fn reason(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketStatusReply::VT_REASON, None)}
+    }
+
+    #[inline]
+    pub fn generation(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketStatusReply::VT_GENERATION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn local_retention_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketStatusReply::VT_LOCAL_RETENTION_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn point_interval_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketStatusReply::VT_POINT_INTERVAL_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn points_kept_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketStatusReply::VT_POINTS_KEPT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn is_held(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(BucketStatusReply::VT_IS_HELD, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn point_number(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketStatusReply::VT_POINT_NUMBER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn point_time_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(BucketStatusReply::VT_POINT_TIME_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn point_version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketStatusReply::VT_POINT_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn integrity(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(BucketStatusReply::VT_INTEGRITY, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn finding(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketStatusReply::VT_FINDING, None)}
+    }
+
+    #[inline]
+    pub fn inspected_at_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(BucketStatusReply::VT_INSPECTED_AT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn verified_version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketStatusReply::VT_VERIFIED_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn activity(&self) -> Option<BucketActivity<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<BucketActivity>>(BucketStatusReply::VT_ACTIVITY, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for BucketStatusReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .visit_field::<i64>("now_ms", Self::VT_NOW_MS, false)?
-     .visit_field::<u8>("state", Self::VT_STATE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("url", Self::VT_URL, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("reason", Self::VT_REASON, false)?
-     .visit_field::<u64>("generation", Self::VT_GENERATION, false)?
-     .visit_field::<u64>("local_retention_ms", Self::VT_LOCAL_RETENTION_MS, false)?
-     .visit_field::<u64>("point_interval_ms", Self::VT_POINT_INTERVAL_MS, false)?
-     .visit_field::<u64>("points_kept_ms", Self::VT_POINTS_KEPT_MS, false)?
-     .visit_field::<bool>("is_held", Self::VT_IS_HELD, false)?
-     .visit_field::<u64>("point_number", Self::VT_POINT_NUMBER, false)?
-     .visit_field::<i64>("point_time_ms", Self::VT_POINT_TIME_MS, false)?
-     .visit_field::<u64>("point_version", Self::VT_POINT_VERSION, false)?
-     .visit_field::<u8>("integrity", Self::VT_INTEGRITY, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("finding", Self::VT_FINDING, false)?
-     .visit_field::<i64>("inspected_at_ms", Self::VT_INSPECTED_AT_MS, false)?
-     .visit_field::<u64>("verified_version", Self::VT_VERIFIED_VERSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<BucketActivity>>("activity", Self::VT_ACTIVITY, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("version", Self::VT_VERSION, false)?
+            .visit_field::<i64>("now_ms", Self::VT_NOW_MS, false)?
+            .visit_field::<u8>("state", Self::VT_STATE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("url", Self::VT_URL, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("reason", Self::VT_REASON, false)?
+            .visit_field::<u64>("generation", Self::VT_GENERATION, false)?
+            .visit_field::<u64>("local_retention_ms", Self::VT_LOCAL_RETENTION_MS, false)?
+            .visit_field::<u64>("point_interval_ms", Self::VT_POINT_INTERVAL_MS, false)?
+            .visit_field::<u64>("points_kept_ms", Self::VT_POINTS_KEPT_MS, false)?
+            .visit_field::<bool>("is_held", Self::VT_IS_HELD, false)?
+            .visit_field::<u64>("point_number", Self::VT_POINT_NUMBER, false)?
+            .visit_field::<i64>("point_time_ms", Self::VT_POINT_TIME_MS, false)?
+            .visit_field::<u64>("point_version", Self::VT_POINT_VERSION, false)?
+            .visit_field::<u8>("integrity", Self::VT_INTEGRITY, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("finding", Self::VT_FINDING, false)?
+            .visit_field::<i64>("inspected_at_ms", Self::VT_INSPECTED_AT_MS, false)?
+            .visit_field::<u64>("verified_version", Self::VT_VERIFIED_VERSION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<BucketActivity>>("activity", Self::VT_ACTIVITY, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct BucketStatusReplyArgs<'a> {
     pub version: u64,
     pub now_ms: i64,
@@ -1494,251 +1637,281 @@ pub struct BucketStatusReplyArgs<'a> {
     pub verified_version: u64,
     pub activity: Option<::flatbuffers::WIPOffset<BucketActivity<'a>>>,
 }
+
 impl<'a> Default for BucketStatusReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    BucketStatusReplyArgs {
-      version: 0,
-      now_ms: 0,
-      state: 0,
-      url: None,
-      reason: None,
-      generation: 0,
-      local_retention_ms: 0,
-      point_interval_ms: 0,
-      points_kept_ms: 0,
-      is_held: false,
-      point_number: 0,
-      point_time_ms: 0,
-      point_version: 0,
-      integrity: 0,
-      finding: None,
-      inspected_at_ms: 0,
-      verified_version: 0,
-      activity: None,
+    #[inline]
+    fn default() -> Self {
+        BucketStatusReplyArgs {
+            version: 0,
+            now_ms: 0,
+            state: 0,
+            url: None,
+            reason: None,
+            generation: 0,
+            local_retention_ms: 0,
+            point_interval_ms: 0,
+            points_kept_ms: 0,
+            is_held: false,
+            point_number: 0,
+            point_time_ms: 0,
+            point_version: 0,
+            integrity: 0,
+            finding: None,
+            inspected_at_ms: 0,
+            verified_version: 0,
+            activity: None,
+        }
     }
-  }
 }
 
 pub struct BucketStatusReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BucketStatusReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_version(&mut self, version: u64) {
-    self.fbb_.push_slot::<u64>(BucketStatusReply::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn add_now_ms(&mut self, now_ms: i64) {
-    self.fbb_.push_slot::<i64>(BucketStatusReply::VT_NOW_MS, now_ms, 0);
-  }
-  #[inline]
-  pub fn add_state(&mut self, state: u8) {
-    self.fbb_.push_slot::<u8>(BucketStatusReply::VT_STATE, state, 0);
-  }
-  #[inline]
-  pub fn add_url(&mut self, url: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketStatusReply::VT_URL, url);
-  }
-  #[inline]
-  pub fn add_reason(&mut self, reason: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketStatusReply::VT_REASON, reason);
-  }
-  #[inline]
-  pub fn add_generation(&mut self, generation: u64) {
-    self.fbb_.push_slot::<u64>(BucketStatusReply::VT_GENERATION, generation, 0);
-  }
-  #[inline]
-  pub fn add_local_retention_ms(&mut self, local_retention_ms: u64) {
-    self.fbb_.push_slot::<u64>(BucketStatusReply::VT_LOCAL_RETENTION_MS, local_retention_ms, 0);
-  }
-  #[inline]
-  pub fn add_point_interval_ms(&mut self, point_interval_ms: u64) {
-    self.fbb_.push_slot::<u64>(BucketStatusReply::VT_POINT_INTERVAL_MS, point_interval_ms, 0);
-  }
-  #[inline]
-  pub fn add_points_kept_ms(&mut self, points_kept_ms: u64) {
-    self.fbb_.push_slot::<u64>(BucketStatusReply::VT_POINTS_KEPT_MS, points_kept_ms, 0);
-  }
-  #[inline]
-  pub fn add_is_held(&mut self, is_held: bool) {
-    self.fbb_.push_slot::<bool>(BucketStatusReply::VT_IS_HELD, is_held, false);
-  }
-  #[inline]
-  pub fn add_point_number(&mut self, point_number: u64) {
-    self.fbb_.push_slot::<u64>(BucketStatusReply::VT_POINT_NUMBER, point_number, 0);
-  }
-  #[inline]
-  pub fn add_point_time_ms(&mut self, point_time_ms: i64) {
-    self.fbb_.push_slot::<i64>(BucketStatusReply::VT_POINT_TIME_MS, point_time_ms, 0);
-  }
-  #[inline]
-  pub fn add_point_version(&mut self, point_version: u64) {
-    self.fbb_.push_slot::<u64>(BucketStatusReply::VT_POINT_VERSION, point_version, 0);
-  }
-  #[inline]
-  pub fn add_integrity(&mut self, integrity: u8) {
-    self.fbb_.push_slot::<u8>(BucketStatusReply::VT_INTEGRITY, integrity, 0);
-  }
-  #[inline]
-  pub fn add_finding(&mut self, finding: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketStatusReply::VT_FINDING, finding);
-  }
-  #[inline]
-  pub fn add_inspected_at_ms(&mut self, inspected_at_ms: i64) {
-    self.fbb_.push_slot::<i64>(BucketStatusReply::VT_INSPECTED_AT_MS, inspected_at_ms, 0);
-  }
-  #[inline]
-  pub fn add_verified_version(&mut self, verified_version: u64) {
-    self.fbb_.push_slot::<u64>(BucketStatusReply::VT_VERIFIED_VERSION, verified_version, 0);
-  }
-  #[inline]
-  pub fn add_activity(&mut self, activity: ::flatbuffers::WIPOffset<BucketActivity<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<BucketActivity>>(BucketStatusReply::VT_ACTIVITY, activity);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketStatusReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    BucketStatusReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_version(&mut self, version: u64) {
+        self.fbb_.push_slot::<u64>(BucketStatusReply::VT_VERSION, version, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketStatusReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_now_ms(&mut self, now_ms: i64) {
+        self.fbb_.push_slot::<i64>(BucketStatusReply::VT_NOW_MS, now_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_state(&mut self, state: u8) {
+        self.fbb_.push_slot::<u8>(BucketStatusReply::VT_STATE, state, 0);
+    }
+
+    #[inline]
+    pub fn add_url(&mut self, url: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketStatusReply::VT_URL, url);
+    }
+
+    #[inline]
+    pub fn add_reason(&mut self, reason: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketStatusReply::VT_REASON, reason);
+    }
+
+    #[inline]
+    pub fn add_generation(&mut self, generation: u64) {
+        self.fbb_.push_slot::<u64>(BucketStatusReply::VT_GENERATION, generation, 0);
+    }
+
+    #[inline]
+    pub fn add_local_retention_ms(&mut self, local_retention_ms: u64) {
+        self.fbb_.push_slot::<u64>(BucketStatusReply::VT_LOCAL_RETENTION_MS, local_retention_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_point_interval_ms(&mut self, point_interval_ms: u64) {
+        self.fbb_.push_slot::<u64>(BucketStatusReply::VT_POINT_INTERVAL_MS, point_interval_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_points_kept_ms(&mut self, points_kept_ms: u64) {
+        self.fbb_.push_slot::<u64>(BucketStatusReply::VT_POINTS_KEPT_MS, points_kept_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_is_held(&mut self, is_held: bool) {
+        self.fbb_.push_slot::<bool>(BucketStatusReply::VT_IS_HELD, is_held, false);
+    }
+
+    #[inline]
+    pub fn add_point_number(&mut self, point_number: u64) {
+        self.fbb_.push_slot::<u64>(BucketStatusReply::VT_POINT_NUMBER, point_number, 0);
+    }
+
+    #[inline]
+    pub fn add_point_time_ms(&mut self, point_time_ms: i64) {
+        self.fbb_.push_slot::<i64>(BucketStatusReply::VT_POINT_TIME_MS, point_time_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_point_version(&mut self, point_version: u64) {
+        self.fbb_.push_slot::<u64>(BucketStatusReply::VT_POINT_VERSION, point_version, 0);
+    }
+
+    #[inline]
+    pub fn add_integrity(&mut self, integrity: u8) {
+        self.fbb_.push_slot::<u8>(BucketStatusReply::VT_INTEGRITY, integrity, 0);
+    }
+
+    #[inline]
+    pub fn add_finding(&mut self, finding: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketStatusReply::VT_FINDING, finding);
+    }
+
+    #[inline]
+    pub fn add_inspected_at_ms(&mut self, inspected_at_ms: i64) {
+        self.fbb_.push_slot::<i64>(BucketStatusReply::VT_INSPECTED_AT_MS, inspected_at_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_verified_version(&mut self, verified_version: u64) {
+        self.fbb_.push_slot::<u64>(BucketStatusReply::VT_VERIFIED_VERSION, verified_version, 0);
+    }
+
+    #[inline]
+    pub fn add_activity(&mut self, activity: ::flatbuffers::WIPOffset<BucketActivity<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<BucketActivity>>(BucketStatusReply::VT_ACTIVITY, activity);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketStatusReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        BucketStatusReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketStatusReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for BucketStatusReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("BucketStatusReply");
-      ds.field("version", &self.version());
-      ds.field("now_ms", &self.now_ms());
-      ds.field("state", &self.state());
-      ds.field("url", &self.url());
-      ds.field("reason", &self.reason());
-      ds.field("generation", &self.generation());
-      ds.field("local_retention_ms", &self.local_retention_ms());
-      ds.field("point_interval_ms", &self.point_interval_ms());
-      ds.field("points_kept_ms", &self.points_kept_ms());
-      ds.field("is_held", &self.is_held());
-      ds.field("point_number", &self.point_number());
-      ds.field("point_time_ms", &self.point_time_ms());
-      ds.field("point_version", &self.point_version());
-      ds.field("integrity", &self.integrity());
-      ds.field("finding", &self.finding());
-      ds.field("inspected_at_ms", &self.inspected_at_ms());
-      ds.field("verified_version", &self.verified_version());
-      ds.field("activity", &self.activity());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("BucketStatusReply");
+        ds.field("version", &self.version());
+        ds.field("now_ms", &self.now_ms());
+        ds.field("state", &self.state());
+        ds.field("url", &self.url());
+        ds.field("reason", &self.reason());
+        ds.field("generation", &self.generation());
+        ds.field("local_retention_ms", &self.local_retention_ms());
+        ds.field("point_interval_ms", &self.point_interval_ms());
+        ds.field("points_kept_ms", &self.points_kept_ms());
+        ds.field("is_held", &self.is_held());
+        ds.field("point_number", &self.point_number());
+        ds.field("point_time_ms", &self.point_time_ms());
+        ds.field("point_version", &self.point_version());
+        ds.field("integrity", &self.integrity());
+        ds.field("finding", &self.finding());
+        ds.field("inspected_at_ms", &self.inspected_at_ms());
+        ds.field("verified_version", &self.verified_version());
+        ds.field("activity", &self.activity());
+        ds.finish()
+    }
 }
-pub enum BucketOperateOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum BucketOperateOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct BucketOperate<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for BucketOperate<'a> {
-  type Inner = BucketOperate<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = BucketOperate<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> BucketOperate<'a> {
-  pub const VT_ACTION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_URL: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LOCAL_RETENTION_MS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_POINT_INTERVAL_MS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_POINTS_KEPT_MS: ::flatbuffers::VOffsetT = 12;
-  pub const VT_TAKES_OVER: ::flatbuffers::VOffsetT = 14;
+    pub const VT_ACTION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_URL: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LOCAL_RETENTION_MS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_POINT_INTERVAL_MS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_POINTS_KEPT_MS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_TAKES_OVER: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    BucketOperate { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args BucketOperateArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<BucketOperate<'bldr>> {
-    let mut builder = BucketOperateBuilder::new(_fbb);
-    if let Some(x) = args.points_kept_ms { builder.add_points_kept_ms(x); }
-    if let Some(x) = args.point_interval_ms { builder.add_point_interval_ms(x); }
-    if let Some(x) = args.local_retention_ms { builder.add_local_retention_ms(x); }
-    if let Some(x) = args.url { builder.add_url(x); }
-    builder.add_takes_over(args.takes_over);
-    builder.add_action(args.action);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        BucketOperate { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args BucketOperateArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<BucketOperate<'bldr>> {
+        let mut builder = BucketOperateBuilder::new(_fbb);
+        if let Some(x) = args.points_kept_ms { builder.add_points_kept_ms(x); }
+        if let Some(x) = args.point_interval_ms { builder.add_point_interval_ms(x); }
+        if let Some(x) = args.local_retention_ms { builder.add_local_retention_ms(x); }
+        if let Some(x) = args.url { builder.add_url(x); }
+        builder.add_takes_over(args.takes_over);
+        builder.add_action(args.action);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn action(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(BucketOperate::VT_ACTION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn url(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketOperate::VT_URL, None)}
-  }
-  #[inline]
-  pub fn local_retention_ms(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketOperate::VT_LOCAL_RETENTION_MS, None)}
-  }
-  #[inline]
-  pub fn point_interval_ms(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketOperate::VT_POINT_INTERVAL_MS, None)}
-  }
-  #[inline]
-  pub fn points_kept_ms(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketOperate::VT_POINTS_KEPT_MS, None)}
-  }
-  #[inline]
-  pub fn takes_over(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(BucketOperate::VT_TAKES_OVER, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn action(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(BucketOperate::VT_ACTION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn url(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BucketOperate::VT_URL, None)}
+    }
+
+    #[inline]
+    pub fn local_retention_ms(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketOperate::VT_LOCAL_RETENTION_MS, None)}
+    }
+
+    #[inline]
+    pub fn point_interval_ms(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketOperate::VT_POINT_INTERVAL_MS, None)}
+    }
+
+    #[inline]
+    pub fn points_kept_ms(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketOperate::VT_POINTS_KEPT_MS, None)}
+    }
+
+    #[inline]
+    pub fn takes_over(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(BucketOperate::VT_TAKES_OVER, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for BucketOperate<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u8>("action", Self::VT_ACTION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("url", Self::VT_URL, false)?
-     .visit_field::<u64>("local_retention_ms", Self::VT_LOCAL_RETENTION_MS, false)?
-     .visit_field::<u64>("point_interval_ms", Self::VT_POINT_INTERVAL_MS, false)?
-     .visit_field::<u64>("points_kept_ms", Self::VT_POINTS_KEPT_MS, false)?
-     .visit_field::<bool>("takes_over", Self::VT_TAKES_OVER, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u8>("action", Self::VT_ACTION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("url", Self::VT_URL, false)?
+            .visit_field::<u64>("local_retention_ms", Self::VT_LOCAL_RETENTION_MS, false)?
+            .visit_field::<u64>("point_interval_ms", Self::VT_POINT_INTERVAL_MS, false)?
+            .visit_field::<u64>("points_kept_ms", Self::VT_POINTS_KEPT_MS, false)?
+            .visit_field::<bool>("takes_over", Self::VT_TAKES_OVER, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct BucketOperateArgs<'a> {
     pub action: u8,
     pub url: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -1747,169 +1920,186 @@ pub struct BucketOperateArgs<'a> {
     pub points_kept_ms: Option<u64>,
     pub takes_over: bool,
 }
+
 impl<'a> Default for BucketOperateArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    BucketOperateArgs {
-      action: 0,
-      url: None,
-      local_retention_ms: None,
-      point_interval_ms: None,
-      points_kept_ms: None,
-      takes_over: false,
+    #[inline]
+    fn default() -> Self {
+        BucketOperateArgs {
+            action: 0,
+            url: None,
+            local_retention_ms: None,
+            point_interval_ms: None,
+            points_kept_ms: None,
+            takes_over: false,
+        }
     }
-  }
 }
 
 pub struct BucketOperateBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BucketOperateBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_action(&mut self, action: u8) {
-    self.fbb_.push_slot::<u8>(BucketOperate::VT_ACTION, action, 0);
-  }
-  #[inline]
-  pub fn add_url(&mut self, url: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketOperate::VT_URL, url);
-  }
-  #[inline]
-  pub fn add_local_retention_ms(&mut self, local_retention_ms: u64) {
-    self.fbb_.push_slot_always::<u64>(BucketOperate::VT_LOCAL_RETENTION_MS, local_retention_ms);
-  }
-  #[inline]
-  pub fn add_point_interval_ms(&mut self, point_interval_ms: u64) {
-    self.fbb_.push_slot_always::<u64>(BucketOperate::VT_POINT_INTERVAL_MS, point_interval_ms);
-  }
-  #[inline]
-  pub fn add_points_kept_ms(&mut self, points_kept_ms: u64) {
-    self.fbb_.push_slot_always::<u64>(BucketOperate::VT_POINTS_KEPT_MS, points_kept_ms);
-  }
-  #[inline]
-  pub fn add_takes_over(&mut self, takes_over: bool) {
-    self.fbb_.push_slot::<bool>(BucketOperate::VT_TAKES_OVER, takes_over, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketOperateBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    BucketOperateBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_action(&mut self, action: u8) {
+        self.fbb_.push_slot::<u8>(BucketOperate::VT_ACTION, action, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketOperate<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_url(&mut self, url: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BucketOperate::VT_URL, url);
+    }
+
+    #[inline]
+    pub fn add_local_retention_ms(&mut self, local_retention_ms: u64) {
+        self.fbb_.push_slot_always::<u64>(BucketOperate::VT_LOCAL_RETENTION_MS, local_retention_ms);
+    }
+
+    #[inline]
+    pub fn add_point_interval_ms(&mut self, point_interval_ms: u64) {
+        self.fbb_.push_slot_always::<u64>(BucketOperate::VT_POINT_INTERVAL_MS, point_interval_ms);
+    }
+
+    #[inline]
+    pub fn add_points_kept_ms(&mut self, points_kept_ms: u64) {
+        self.fbb_.push_slot_always::<u64>(BucketOperate::VT_POINTS_KEPT_MS, points_kept_ms);
+    }
+
+    #[inline]
+    pub fn add_takes_over(&mut self, takes_over: bool) {
+        self.fbb_.push_slot::<bool>(BucketOperate::VT_TAKES_OVER, takes_over, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketOperateBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        BucketOperateBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketOperate<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for BucketOperate<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("BucketOperate");
-      ds.field("action", &self.action());
-      ds.field("url", &self.url());
-      ds.field("local_retention_ms", &self.local_retention_ms());
-      ds.field("point_interval_ms", &self.point_interval_ms());
-      ds.field("points_kept_ms", &self.points_kept_ms());
-      ds.field("takes_over", &self.takes_over());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("BucketOperate");
+        ds.field("action", &self.action());
+        ds.field("url", &self.url());
+        ds.field("local_retention_ms", &self.local_retention_ms());
+        ds.field("point_interval_ms", &self.point_interval_ms());
+        ds.field("points_kept_ms", &self.points_kept_ms());
+        ds.field("takes_over", &self.takes_over());
+        ds.finish()
+    }
 }
-pub enum BucketOperateReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum BucketOperateReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct BucketOperateReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for BucketOperateReply<'a> {
-  type Inner = BucketOperateReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = BucketOperateReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> BucketOperateReply<'a> {
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    BucketOperateReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args BucketOperateReplyArgs
-  ) -> ::flatbuffers::WIPOffset<BucketOperateReply<'bldr>> {
-    let mut builder = BucketOperateReplyBuilder::new(_fbb);
-    builder.add_version(args.version);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        BucketOperateReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args BucketOperateReplyArgs
+    ) -> ::flatbuffers::WIPOffset<BucketOperateReply<'bldr>> {
+        let mut builder = BucketOperateReplyBuilder::new(_fbb);
+        builder.add_version(args.version);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BucketOperateReply::VT_VERSION, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BucketOperateReply::VT_VERSION, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for BucketOperateReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("version", Self::VT_VERSION, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct BucketOperateReplyArgs {
     pub version: u64,
 }
+
 impl<'a> Default for BucketOperateReplyArgs {
-  #[inline]
-  fn default() -> Self {
-    BucketOperateReplyArgs {
-      version: 0,
+    #[inline]
+    fn default() -> Self {
+        BucketOperateReplyArgs {
+            version: 0,
+        }
     }
-  }
 }
 
 pub struct BucketOperateReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BucketOperateReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_version(&mut self, version: u64) {
-    self.fbb_.push_slot::<u64>(BucketOperateReply::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketOperateReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    BucketOperateReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_version(&mut self, version: u64) {
+        self.fbb_.push_slot::<u64>(BucketOperateReply::VT_VERSION, version, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketOperateReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BucketOperateReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        BucketOperateReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<BucketOperateReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for BucketOperateReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("BucketOperateReply");
-      ds.field("version", &self.version());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("BucketOperateReply");
+        ds.field("version", &self.version());
+        ds.finish()
+    }
 }

@@ -2,370 +2,401 @@
 // @generated
 extern crate alloc;
 
-
 pub enum MovingPartitionOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct MovingPartition<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MovingPartition<'a> {
-  type Inner = MovingPartition<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MovingPartition<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MovingPartition<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 6;
-  pub const VT_NUMBER: ::flatbuffers::VOffsetT = 8;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 6;
+    pub const VT_NUMBER: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MovingPartition { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MovingPartitionArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MovingPartition<'bldr>> {
-    let mut builder = MovingPartitionBuilder::new(_fbb);
-    builder.add_number(args.number);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.add_id(args.id);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MovingPartition { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MovingPartitionArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MovingPartition<'bldr>> {
+        let mut builder = MovingPartitionBuilder::new(_fbb);
+        builder.add_number(args.number);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.add_id(args.id);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MovingPartition::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(MovingPartition::VT_TOPIC, None)}
-  }
-  #[inline]
-  pub fn number(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MovingPartition::VT_NUMBER, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn id(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MovingPartition::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(MovingPartition::VT_TOPIC, None)}
+    }
+
+    #[inline]
+    pub fn number(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MovingPartition::VT_NUMBER, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MovingPartition<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
-     .visit_field::<u32>("number", Self::VT_NUMBER, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+            .visit_field::<u32>("number", Self::VT_NUMBER, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MovingPartitionArgs<'a> {
     pub id: u32,
     pub topic: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub number: u32,
 }
+
 impl<'a> Default for MovingPartitionArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MovingPartitionArgs {
-      id: 0,
-      topic: None,
-      number: 0,
+    #[inline]
+    fn default() -> Self {
+        MovingPartitionArgs {
+            id: 0,
+            topic: None,
+            number: 0,
+        }
     }
-  }
 }
 
 pub struct MovingPartitionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MovingPartitionBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u32) {
-    self.fbb_.push_slot::<u32>(MovingPartition::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovingPartition::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn add_number(&mut self, number: u32) {
-    self.fbb_.push_slot::<u32>(MovingPartition::VT_NUMBER, number, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MovingPartitionBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MovingPartitionBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u32) {
+        self.fbb_.push_slot::<u32>(MovingPartition::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MovingPartition<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovingPartition::VT_TOPIC, topic);
+    }
+
+    #[inline]
+    pub fn add_number(&mut self, number: u32) {
+        self.fbb_.push_slot::<u32>(MovingPartition::VT_NUMBER, number, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MovingPartitionBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MovingPartitionBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MovingPartition<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MovingPartition<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MovingPartition");
-      ds.field("id", &self.id());
-      ds.field("topic", &self.topic());
-      ds.field("number", &self.number());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MovingPartition");
+        ds.field("id", &self.id());
+        ds.field("topic", &self.topic());
+        ds.field("number", &self.number());
+        ds.finish()
+    }
 }
-pub enum LaneAddressOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum LaneAddressOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct LaneAddress<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for LaneAddress<'a> {
-  type Inner = LaneAddress<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = LaneAddress<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> LaneAddress<'a> {
-  pub const VT_LANE: ::flatbuffers::VOffsetT = 4;
-  pub const VT_BROKER: ::flatbuffers::VOffsetT = 6;
-  pub const VT_SHARD: ::flatbuffers::VOffsetT = 8;
+    pub const VT_LANE: ::flatbuffers::VOffsetT = 4;
+    pub const VT_BROKER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SHARD: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    LaneAddress { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args LaneAddressArgs
-  ) -> ::flatbuffers::WIPOffset<LaneAddress<'bldr>> {
-    let mut builder = LaneAddressBuilder::new(_fbb);
-    builder.add_broker(args.broker);
-    builder.add_lane(args.lane);
-    builder.add_shard(args.shard);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        LaneAddress { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args LaneAddressArgs
+    ) -> ::flatbuffers::WIPOffset<LaneAddress<'bldr>> {
+        let mut builder = LaneAddressBuilder::new(_fbb);
+        builder.add_broker(args.broker);
+        builder.add_lane(args.lane);
+        builder.add_shard(args.shard);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn lane(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(LaneAddress::VT_LANE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn broker(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(LaneAddress::VT_BROKER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn shard(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(LaneAddress::VT_SHARD, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn lane(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(LaneAddress::VT_LANE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn broker(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(LaneAddress::VT_BROKER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn shard(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(LaneAddress::VT_SHARD, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for LaneAddress<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("lane", Self::VT_LANE, false)?
-     .visit_field::<u32>("broker", Self::VT_BROKER, false)?
-     .visit_field::<u16>("shard", Self::VT_SHARD, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("lane", Self::VT_LANE, false)?
+            .visit_field::<u32>("broker", Self::VT_BROKER, false)?
+            .visit_field::<u16>("shard", Self::VT_SHARD, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct LaneAddressArgs {
     pub lane: u32,
     pub broker: u32,
     pub shard: u16,
 }
+
 impl<'a> Default for LaneAddressArgs {
-  #[inline]
-  fn default() -> Self {
-    LaneAddressArgs {
-      lane: 0,
-      broker: 0,
-      shard: 0,
+    #[inline]
+    fn default() -> Self {
+        LaneAddressArgs {
+            lane: 0,
+            broker: 0,
+            shard: 0,
+        }
     }
-  }
 }
 
 pub struct LaneAddressBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> LaneAddressBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_lane(&mut self, lane: u32) {
-    self.fbb_.push_slot::<u32>(LaneAddress::VT_LANE, lane, 0);
-  }
-  #[inline]
-  pub fn add_broker(&mut self, broker: u32) {
-    self.fbb_.push_slot::<u32>(LaneAddress::VT_BROKER, broker, 0);
-  }
-  #[inline]
-  pub fn add_shard(&mut self, shard: u16) {
-    self.fbb_.push_slot::<u16>(LaneAddress::VT_SHARD, shard, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> LaneAddressBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    LaneAddressBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_lane(&mut self, lane: u32) {
+        self.fbb_.push_slot::<u32>(LaneAddress::VT_LANE, lane, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<LaneAddress<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_broker(&mut self, broker: u32) {
+        self.fbb_.push_slot::<u32>(LaneAddress::VT_BROKER, broker, 0);
+    }
+
+    #[inline]
+    pub fn add_shard(&mut self, shard: u16) {
+        self.fbb_.push_slot::<u16>(LaneAddress::VT_SHARD, shard, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> LaneAddressBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        LaneAddressBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<LaneAddress<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for LaneAddress<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("LaneAddress");
-      ds.field("lane", &self.lane());
-      ds.field("broker", &self.broker());
-      ds.field("shard", &self.shard());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("LaneAddress");
+        ds.field("lane", &self.lane());
+        ds.field("broker", &self.broker());
+        ds.field("shard", &self.shard());
+        ds.finish()
+    }
 }
-pub enum PartitionMoveOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum PartitionMoveOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct PartitionMove<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for PartitionMove<'a> {
-  type Inner = PartitionMove<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = PartitionMove<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> PartitionMove<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_PHASE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ATTEMPT: ::flatbuffers::VOffsetT = 8;
-  pub const VT_SOURCE: ::flatbuffers::VOffsetT = 10;
-  pub const VT_TARGET: ::flatbuffers::VOffsetT = 12;
-  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PHASE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ATTEMPT: ::flatbuffers::VOffsetT = 8;
+    pub const VT_SOURCE: ::flatbuffers::VOffsetT = 10;
+    pub const VT_TARGET: ::flatbuffers::VOffsetT = 12;
+    pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    PartitionMove { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args PartitionMoveArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<PartitionMove<'bldr>> {
-    let mut builder = PartitionMoveBuilder::new(_fbb);
-    builder.add_id(args.id);
-    if let Some(x) = args.partitions { builder.add_partitions(x); }
-    if let Some(x) = args.target { builder.add_target(x); }
-    if let Some(x) = args.source { builder.add_source(x); }
-    builder.add_attempt(args.attempt);
-    builder.add_phase(args.phase);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        PartitionMove { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args PartitionMoveArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<PartitionMove<'bldr>> {
+        let mut builder = PartitionMoveBuilder::new(_fbb);
+        builder.add_id(args.id);
+        if let Some(x) = args.partitions { builder.add_partitions(x); }
+        if let Some(x) = args.target { builder.add_target(x); }
+        if let Some(x) = args.source { builder.add_source(x); }
+        builder.add_attempt(args.attempt);
+        builder.add_phase(args.phase);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(PartitionMove::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn phase(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(PartitionMove::VT_PHASE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn attempt(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(PartitionMove::VT_ATTEMPT, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn source(&self) -> Option<LaneAddress<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<LaneAddress>>(PartitionMove::VT_SOURCE, None)}
-  }
-  #[inline]
-  pub fn target(&self) -> Option<LaneAddress<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<LaneAddress>>(PartitionMove::VT_TARGET, None)}
-  }
-  #[inline]
-  pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovingPartition<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovingPartition>>>>(PartitionMove::VT_PARTITIONS, None)}
-  }
+    #[inline]
+    pub fn id(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(PartitionMove::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn phase(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(PartitionMove::VT_PHASE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn attempt(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(PartitionMove::VT_ATTEMPT, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn source(&self) -> Option<LaneAddress<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<LaneAddress>>(PartitionMove::VT_SOURCE, None)}
+    }
+
+    #[inline]
+    pub fn target(&self) -> Option<LaneAddress<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<LaneAddress>>(PartitionMove::VT_TARGET, None)}
+    }
+
+    #[inline]
+    pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovingPartition<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovingPartition>>>>(PartitionMove::VT_PARTITIONS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for PartitionMove<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("id", Self::VT_ID, false)?
-     .visit_field::<u8>("phase", Self::VT_PHASE, false)?
-     .visit_field::<u32>("attempt", Self::VT_ATTEMPT, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<LaneAddress>>("source", Self::VT_SOURCE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<LaneAddress>>("target", Self::VT_TARGET, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<MovingPartition>>>>("partitions", Self::VT_PARTITIONS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("id", Self::VT_ID, false)?
+            .visit_field::<u8>("phase", Self::VT_PHASE, false)?
+            .visit_field::<u32>("attempt", Self::VT_ATTEMPT, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<LaneAddress>>("source", Self::VT_SOURCE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<LaneAddress>>("target", Self::VT_TARGET, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<MovingPartition>>>>("partitions", Self::VT_PARTITIONS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct PartitionMoveArgs<'a> {
     pub id: u64,
     pub phase: u8,
@@ -374,429 +405,470 @@ pub struct PartitionMoveArgs<'a> {
     pub target: Option<::flatbuffers::WIPOffset<LaneAddress<'a>>>,
     pub partitions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovingPartition<'a>>>>>,
 }
+
 impl<'a> Default for PartitionMoveArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    PartitionMoveArgs {
-      id: 0,
-      phase: 0,
-      attempt: 0,
-      source: None,
-      target: None,
-      partitions: None,
+    #[inline]
+    fn default() -> Self {
+        PartitionMoveArgs {
+            id: 0,
+            phase: 0,
+            attempt: 0,
+            source: None,
+            target: None,
+            partitions: None,
+        }
     }
-  }
 }
 
 pub struct PartitionMoveBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PartitionMoveBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u64) {
-    self.fbb_.push_slot::<u64>(PartitionMove::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_phase(&mut self, phase: u8) {
-    self.fbb_.push_slot::<u8>(PartitionMove::VT_PHASE, phase, 0);
-  }
-  #[inline]
-  pub fn add_attempt(&mut self, attempt: u32) {
-    self.fbb_.push_slot::<u32>(PartitionMove::VT_ATTEMPT, attempt, 0);
-  }
-  #[inline]
-  pub fn add_source(&mut self, source: ::flatbuffers::WIPOffset<LaneAddress<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<LaneAddress>>(PartitionMove::VT_SOURCE, source);
-  }
-  #[inline]
-  pub fn add_target(&mut self, target: ::flatbuffers::WIPOffset<LaneAddress<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<LaneAddress>>(PartitionMove::VT_TARGET, target);
-  }
-  #[inline]
-  pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<MovingPartition<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PartitionMove::VT_PARTITIONS, partitions);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartitionMoveBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    PartitionMoveBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u64) {
+        self.fbb_.push_slot::<u64>(PartitionMove::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<PartitionMove<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_phase(&mut self, phase: u8) {
+        self.fbb_.push_slot::<u8>(PartitionMove::VT_PHASE, phase, 0);
+    }
+
+    #[inline]
+    pub fn add_attempt(&mut self, attempt: u32) {
+        self.fbb_.push_slot::<u32>(PartitionMove::VT_ATTEMPT, attempt, 0);
+    }
+
+    #[inline]
+    pub fn add_source(&mut self, source: ::flatbuffers::WIPOffset<LaneAddress<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<LaneAddress>>(PartitionMove::VT_SOURCE, source);
+    }
+
+    #[inline]
+    pub fn add_target(&mut self, target: ::flatbuffers::WIPOffset<LaneAddress<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<LaneAddress>>(PartitionMove::VT_TARGET, target);
+    }
+
+    #[inline]
+    pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<MovingPartition<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(PartitionMove::VT_PARTITIONS, partitions);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartitionMoveBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        PartitionMoveBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<PartitionMove<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for PartitionMove<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("PartitionMove");
-      ds.field("id", &self.id());
-      ds.field("phase", &self.phase());
-      ds.field("attempt", &self.attempt());
-      ds.field("source", &self.source());
-      ds.field("target", &self.target());
-      ds.field("partitions", &self.partitions());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("PartitionMove");
+        ds.field("id", &self.id());
+        ds.field("phase", &self.phase());
+        ds.field("attempt", &self.attempt());
+        ds.field("source", &self.source());
+        ds.field("target", &self.target());
+        ds.field("partitions", &self.partitions());
+        ds.finish()
+    }
 }
-pub enum MoveListOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MoveListOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MoveList<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MoveList<'a> {
-  type Inner = MoveList<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MoveList<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MoveList<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MoveList { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MoveListArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MoveList<'bldr>> {
-    let mut builder = MoveListBuilder::new(_fbb);
-    builder.add_id(args.id);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MoveList { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MoveListArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MoveList<'bldr>> {
+        let mut builder = MoveListBuilder::new(_fbb);
+        builder.add_id(args.id);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveList::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(MoveList::VT_TOPIC, None)}
-  }
+    #[inline]
+    pub fn id(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveList::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(MoveList::VT_TOPIC, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MoveList<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MoveListArgs<'a> {
     pub id: u64,
     pub topic: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for MoveListArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MoveListArgs {
-      id: 0,
-      topic: None,
+    #[inline]
+    fn default() -> Self {
+        MoveListArgs {
+            id: 0,
+            topic: None,
+        }
     }
-  }
 }
 
 pub struct MoveListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MoveListBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u64) {
-    self.fbb_.push_slot::<u64>(MoveList::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveList::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveListBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MoveListBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u64) {
+        self.fbb_.push_slot::<u64>(MoveList::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveList<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveList::VT_TOPIC, topic);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveListBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MoveListBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveList<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MoveList<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MoveList");
-      ds.field("id", &self.id());
-      ds.field("topic", &self.topic());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MoveList");
+        ds.field("id", &self.id());
+        ds.field("topic", &self.topic());
+        ds.finish()
+    }
 }
-pub enum MoveListReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MoveListReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MoveListReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MoveListReply<'a> {
-  type Inner = MoveListReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MoveListReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MoveListReply<'a> {
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_COPY_BYTES_PER_SECOND: ::flatbuffers::VOffsetT = 6;
-  pub const VT_MOVES: ::flatbuffers::VOffsetT = 8;
-  pub const VT_OTHER_LANES: ::flatbuffers::VOffsetT = 10;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_COPY_BYTES_PER_SECOND: ::flatbuffers::VOffsetT = 6;
+    pub const VT_MOVES: ::flatbuffers::VOffsetT = 8;
+    pub const VT_OTHER_LANES: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MoveListReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MoveListReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MoveListReply<'bldr>> {
-    let mut builder = MoveListReplyBuilder::new(_fbb);
-    builder.add_copy_bytes_per_second(args.copy_bytes_per_second);
-    builder.add_version(args.version);
-    if let Some(x) = args.other_lanes { builder.add_other_lanes(x); }
-    if let Some(x) = args.moves { builder.add_moves(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MoveListReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MoveListReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MoveListReply<'bldr>> {
+        let mut builder = MoveListReplyBuilder::new(_fbb);
+        builder.add_copy_bytes_per_second(args.copy_bytes_per_second);
+        builder.add_version(args.version);
+        if let Some(x) = args.other_lanes { builder.add_other_lanes(x); }
+        if let Some(x) = args.moves { builder.add_moves(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveListReply::VT_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn copy_bytes_per_second(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveListReply::VT_COPY_BYTES_PER_SECOND, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn moves(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove>>>>(MoveListReply::VT_MOVES, None)}
-  }
-  #[inline]
-  pub fn other_lanes(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(MoveListReply::VT_OTHER_LANES, None)}
-  }
+    #[inline]
+    pub fn version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveListReply::VT_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn copy_bytes_per_second(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveListReply::VT_COPY_BYTES_PER_SECOND, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn moves(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove>>>>(MoveListReply::VT_MOVES, None)}
+    }
+
+    #[inline]
+    pub fn other_lanes(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(MoveListReply::VT_OTHER_LANES, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MoveListReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .visit_field::<u64>("copy_bytes_per_second", Self::VT_COPY_BYTES_PER_SECOND, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<PartitionMove>>>>("moves", Self::VT_MOVES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("other_lanes", Self::VT_OTHER_LANES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("version", Self::VT_VERSION, false)?
+            .visit_field::<u64>("copy_bytes_per_second", Self::VT_COPY_BYTES_PER_SECOND, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<PartitionMove>>>>("moves", Self::VT_MOVES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("other_lanes", Self::VT_OTHER_LANES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MoveListReplyArgs<'a> {
     pub version: u64,
     pub copy_bytes_per_second: u64,
     pub moves: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove<'a>>>>>,
     pub other_lanes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
 }
+
 impl<'a> Default for MoveListReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MoveListReplyArgs {
-      version: 0,
-      copy_bytes_per_second: 0,
-      moves: None,
-      other_lanes: None,
+    #[inline]
+    fn default() -> Self {
+        MoveListReplyArgs {
+            version: 0,
+            copy_bytes_per_second: 0,
+            moves: None,
+            other_lanes: None,
+        }
     }
-  }
 }
 
 pub struct MoveListReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MoveListReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_version(&mut self, version: u64) {
-    self.fbb_.push_slot::<u64>(MoveListReply::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn add_copy_bytes_per_second(&mut self, copy_bytes_per_second: u64) {
-    self.fbb_.push_slot::<u64>(MoveListReply::VT_COPY_BYTES_PER_SECOND, copy_bytes_per_second, 0);
-  }
-  #[inline]
-  pub fn add_moves(&mut self, moves: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<PartitionMove<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveListReply::VT_MOVES, moves);
-  }
-  #[inline]
-  pub fn add_other_lanes(&mut self, other_lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveListReply::VT_OTHER_LANES, other_lanes);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveListReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MoveListReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_version(&mut self, version: u64) {
+        self.fbb_.push_slot::<u64>(MoveListReply::VT_VERSION, version, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveListReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_copy_bytes_per_second(&mut self, copy_bytes_per_second: u64) {
+        self.fbb_.push_slot::<u64>(MoveListReply::VT_COPY_BYTES_PER_SECOND, copy_bytes_per_second, 0);
+    }
+
+    #[inline]
+    pub fn add_moves(&mut self, moves: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<PartitionMove<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveListReply::VT_MOVES, moves);
+    }
+
+    #[inline]
+    pub fn add_other_lanes(&mut self, other_lanes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveListReply::VT_OTHER_LANES, other_lanes);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveListReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MoveListReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveListReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MoveListReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MoveListReply");
-      ds.field("version", &self.version());
-      ds.field("copy_bytes_per_second", &self.copy_bytes_per_second());
-      ds.field("moves", &self.moves());
-      ds.field("other_lanes", &self.other_lanes());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MoveListReply");
+        ds.field("version", &self.version());
+        ds.field("copy_bytes_per_second", &self.copy_bytes_per_second());
+        ds.field("moves", &self.moves());
+        ds.field("other_lanes", &self.other_lanes());
+        ds.finish()
+    }
 }
-pub enum MovePlanOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MovePlanOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MovePlan<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MovePlan<'a> {
-  type Inner = MovePlan<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MovePlan<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MovePlan<'a> {
-  pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_POOL: ::flatbuffers::VOffsetT = 8;
-  pub const VT_LANE: ::flatbuffers::VOffsetT = 10;
-  pub const VT_CHECK_ONLY: ::flatbuffers::VOffsetT = 12;
+    pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_POOL: ::flatbuffers::VOffsetT = 8;
+    pub const VT_LANE: ::flatbuffers::VOffsetT = 10;
+    pub const VT_CHECK_ONLY: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MovePlan { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MovePlanArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MovePlan<'bldr>> {
-    let mut builder = MovePlanBuilder::new(_fbb);
-    builder.add_lane(args.lane);
-    if let Some(x) = args.pool { builder.add_pool(x); }
-    if let Some(x) = args.partitions { builder.add_partitions(x); }
-    if let Some(x) = args.topics { builder.add_topics(x); }
-    builder.add_check_only(args.check_only);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MovePlan { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MovePlanArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MovePlan<'bldr>> {
+        let mut builder = MovePlanBuilder::new(_fbb);
+        builder.add_lane(args.lane);
+        if let Some(x) = args.pool { builder.add_pool(x); }
+        if let Some(x) = args.partitions { builder.add_partitions(x); }
+        if let Some(x) = args.topics { builder.add_topics(x); }
+        builder.add_check_only(args.check_only);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(MovePlan::VT_TOPICS, None)}
-  }
-  #[inline]
-  pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(MovePlan::VT_PARTITIONS, None)}
-  }
-  #[inline]
-  pub fn pool(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(MovePlan::VT_POOL, None)}
-  }
-  #[inline]
-  pub fn lane(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MovePlan::VT_LANE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn check_only(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(MovePlan::VT_CHECK_ONLY, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(MovePlan::VT_TOPICS, None)}
+    }
+
+    #[inline]
+    pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(MovePlan::VT_PARTITIONS, None)}
+    }
+
+    #[inline]
+    pub fn pool(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(MovePlan::VT_POOL, None)}
+    }
+
+    #[inline]
+    pub fn lane(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MovePlan::VT_LANE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn check_only(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(MovePlan::VT_CHECK_ONLY, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MovePlan<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("topics", Self::VT_TOPICS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("partitions", Self::VT_PARTITIONS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("pool", Self::VT_POOL, false)?
-     .visit_field::<u32>("lane", Self::VT_LANE, false)?
-     .visit_field::<bool>("check_only", Self::VT_CHECK_ONLY, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("topics", Self::VT_TOPICS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("partitions", Self::VT_PARTITIONS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("pool", Self::VT_POOL, false)?
+            .visit_field::<u32>("lane", Self::VT_LANE, false)?
+            .visit_field::<bool>("check_only", Self::VT_CHECK_ONLY, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MovePlanArgs<'a> {
     pub topics: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
     pub partitions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
@@ -804,649 +876,709 @@ pub struct MovePlanArgs<'a> {
     pub lane: u32,
     pub check_only: bool,
 }
+
 impl<'a> Default for MovePlanArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MovePlanArgs {
-      topics: None,
-      partitions: None,
-      pool: None,
-      lane: 0,
-      check_only: false,
+    #[inline]
+    fn default() -> Self {
+        MovePlanArgs {
+            topics: None,
+            partitions: None,
+            pool: None,
+            lane: 0,
+            check_only: false,
+        }
     }
-  }
 }
 
 pub struct MovePlanBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MovePlanBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovePlan::VT_TOPICS, topics);
-  }
-  #[inline]
-  pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovePlan::VT_PARTITIONS, partitions);
-  }
-  #[inline]
-  pub fn add_pool(&mut self, pool: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovePlan::VT_POOL, pool);
-  }
-  #[inline]
-  pub fn add_lane(&mut self, lane: u32) {
-    self.fbb_.push_slot::<u32>(MovePlan::VT_LANE, lane, 0);
-  }
-  #[inline]
-  pub fn add_check_only(&mut self, check_only: bool) {
-    self.fbb_.push_slot::<bool>(MovePlan::VT_CHECK_ONLY, check_only, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MovePlanBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MovePlanBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovePlan::VT_TOPICS, topics);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MovePlan<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovePlan::VT_PARTITIONS, partitions);
+    }
+
+    #[inline]
+    pub fn add_pool(&mut self, pool: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovePlan::VT_POOL, pool);
+    }
+
+    #[inline]
+    pub fn add_lane(&mut self, lane: u32) {
+        self.fbb_.push_slot::<u32>(MovePlan::VT_LANE, lane, 0);
+    }
+
+    #[inline]
+    pub fn add_check_only(&mut self, check_only: bool) {
+        self.fbb_.push_slot::<bool>(MovePlan::VT_CHECK_ONLY, check_only, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MovePlanBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MovePlanBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MovePlan<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MovePlan<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MovePlan");
-      ds.field("topics", &self.topics());
-      ds.field("partitions", &self.partitions());
-      ds.field("pool", &self.pool());
-      ds.field("lane", &self.lane());
-      ds.field("check_only", &self.check_only());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MovePlan");
+        ds.field("topics", &self.topics());
+        ds.field("partitions", &self.partitions());
+        ds.field("pool", &self.pool());
+        ds.field("lane", &self.lane());
+        ds.field("check_only", &self.check_only());
+        ds.finish()
+    }
 }
-pub enum MovePlanReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MovePlanReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MovePlanReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MovePlanReply<'a> {
-  type Inner = MovePlanReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MovePlanReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MovePlanReply<'a> {
-  pub const VT_MOVES: ::flatbuffers::VOffsetT = 4;
-  pub const VT_NEW_LANE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_MOVES: ::flatbuffers::VOffsetT = 4;
+    pub const VT_NEW_LANE: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MovePlanReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MovePlanReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MovePlanReply<'bldr>> {
-    let mut builder = MovePlanReplyBuilder::new(_fbb);
-    builder.add_new_lane(args.new_lane);
-    if let Some(x) = args.moves { builder.add_moves(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MovePlanReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MovePlanReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MovePlanReply<'bldr>> {
+        let mut builder = MovePlanReplyBuilder::new(_fbb);
+        builder.add_new_lane(args.new_lane);
+        if let Some(x) = args.moves { builder.add_moves(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn moves(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove>>>>(MovePlanReply::VT_MOVES, None)}
-  }
-  #[inline]
-  pub fn new_lane(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MovePlanReply::VT_NEW_LANE, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn moves(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove>>>>(MovePlanReply::VT_MOVES, None)}
+    }
+
+    #[inline]
+    pub fn new_lane(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MovePlanReply::VT_NEW_LANE, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MovePlanReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<PartitionMove>>>>("moves", Self::VT_MOVES, false)?
-     .visit_field::<u32>("new_lane", Self::VT_NEW_LANE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<PartitionMove>>>>("moves", Self::VT_MOVES, false)?
+            .visit_field::<u32>("new_lane", Self::VT_NEW_LANE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MovePlanReplyArgs<'a> {
     pub moves: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionMove<'a>>>>>,
     pub new_lane: u32,
 }
+
 impl<'a> Default for MovePlanReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MovePlanReplyArgs {
-      moves: None,
-      new_lane: 0,
+    #[inline]
+    fn default() -> Self {
+        MovePlanReplyArgs {
+            moves: None,
+            new_lane: 0,
+        }
     }
-  }
 }
 
 pub struct MovePlanReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MovePlanReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_moves(&mut self, moves: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<PartitionMove<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovePlanReply::VT_MOVES, moves);
-  }
-  #[inline]
-  pub fn add_new_lane(&mut self, new_lane: u32) {
-    self.fbb_.push_slot::<u32>(MovePlanReply::VT_NEW_LANE, new_lane, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MovePlanReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MovePlanReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_moves(&mut self, moves: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<PartitionMove<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MovePlanReply::VT_MOVES, moves);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MovePlanReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_new_lane(&mut self, new_lane: u32) {
+        self.fbb_.push_slot::<u32>(MovePlanReply::VT_NEW_LANE, new_lane, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MovePlanReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MovePlanReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MovePlanReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MovePlanReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MovePlanReply");
-      ds.field("moves", &self.moves());
-      ds.field("new_lane", &self.new_lane());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MovePlanReply");
+        ds.field("moves", &self.moves());
+        ds.field("new_lane", &self.new_lane());
+        ds.finish()
+    }
 }
-pub enum MoveAdvanceOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MoveAdvanceOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MoveAdvance<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MoveAdvance<'a> {
-  type Inner = MoveAdvance<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MoveAdvance<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MoveAdvance<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ACTION: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ATTEMPT: ::flatbuffers::VOffsetT = 8;
-  pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ACTION: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ATTEMPT: ::flatbuffers::VOffsetT = 8;
+    pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MoveAdvance { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MoveAdvanceArgs
-  ) -> ::flatbuffers::WIPOffset<MoveAdvance<'bldr>> {
-    let mut builder = MoveAdvanceBuilder::new(_fbb);
-    builder.add_id(args.id);
-    builder.add_timeout_ms(args.timeout_ms);
-    builder.add_attempt(args.attempt);
-    builder.add_action(args.action);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MoveAdvance { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MoveAdvanceArgs
+    ) -> ::flatbuffers::WIPOffset<MoveAdvance<'bldr>> {
+        let mut builder = MoveAdvanceBuilder::new(_fbb);
+        builder.add_id(args.id);
+        builder.add_timeout_ms(args.timeout_ms);
+        builder.add_attempt(args.attempt);
+        builder.add_action(args.action);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveAdvance::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn action(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(MoveAdvance::VT_ACTION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn attempt(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MoveAdvance::VT_ATTEMPT, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MoveAdvance::VT_TIMEOUT_MS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn id(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveAdvance::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn action(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(MoveAdvance::VT_ACTION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn attempt(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MoveAdvance::VT_ATTEMPT, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MoveAdvance::VT_TIMEOUT_MS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MoveAdvance<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("id", Self::VT_ID, false)?
-     .visit_field::<u8>("action", Self::VT_ACTION, false)?
-     .visit_field::<u32>("attempt", Self::VT_ATTEMPT, false)?
-     .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("id", Self::VT_ID, false)?
+            .visit_field::<u8>("action", Self::VT_ACTION, false)?
+            .visit_field::<u32>("attempt", Self::VT_ATTEMPT, false)?
+            .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MoveAdvanceArgs {
     pub id: u64,
     pub action: u8,
     pub attempt: u32,
     pub timeout_ms: u32,
 }
+
 impl<'a> Default for MoveAdvanceArgs {
-  #[inline]
-  fn default() -> Self {
-    MoveAdvanceArgs {
-      id: 0,
-      action: 0,
-      attempt: 0,
-      timeout_ms: 0,
+    #[inline]
+    fn default() -> Self {
+        MoveAdvanceArgs {
+            id: 0,
+            action: 0,
+            attempt: 0,
+            timeout_ms: 0,
+        }
     }
-  }
 }
 
 pub struct MoveAdvanceBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MoveAdvanceBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u64) {
-    self.fbb_.push_slot::<u64>(MoveAdvance::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_action(&mut self, action: u8) {
-    self.fbb_.push_slot::<u8>(MoveAdvance::VT_ACTION, action, 0);
-  }
-  #[inline]
-  pub fn add_attempt(&mut self, attempt: u32) {
-    self.fbb_.push_slot::<u32>(MoveAdvance::VT_ATTEMPT, attempt, 0);
-  }
-  #[inline]
-  pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(MoveAdvance::VT_TIMEOUT_MS, timeout_ms, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveAdvanceBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MoveAdvanceBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u64) {
+        self.fbb_.push_slot::<u64>(MoveAdvance::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveAdvance<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_action(&mut self, action: u8) {
+        self.fbb_.push_slot::<u8>(MoveAdvance::VT_ACTION, action, 0);
+    }
+
+    #[inline]
+    pub fn add_attempt(&mut self, attempt: u32) {
+        self.fbb_.push_slot::<u32>(MoveAdvance::VT_ATTEMPT, attempt, 0);
+    }
+
+    #[inline]
+    pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(MoveAdvance::VT_TIMEOUT_MS, timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveAdvanceBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MoveAdvanceBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveAdvance<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MoveAdvance<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MoveAdvance");
-      ds.field("id", &self.id());
-      ds.field("action", &self.action());
-      ds.field("attempt", &self.attempt());
-      ds.field("timeout_ms", &self.timeout_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MoveAdvance");
+        ds.field("id", &self.id());
+        ds.field("action", &self.action());
+        ds.field("attempt", &self.attempt());
+        ds.field("timeout_ms", &self.timeout_ms());
+        ds.finish()
+    }
 }
-pub enum MoveAdvanceReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MoveAdvanceReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MoveAdvanceReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MoveAdvanceReply<'a> {
-  type Inner = MoveAdvanceReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MoveAdvanceReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MoveAdvanceReply<'a> {
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_CURRENT: ::flatbuffers::VOffsetT = 6;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_CURRENT: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MoveAdvanceReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MoveAdvanceReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MoveAdvanceReply<'bldr>> {
-    let mut builder = MoveAdvanceReplyBuilder::new(_fbb);
-    builder.add_version(args.version);
-    if let Some(x) = args.current { builder.add_current(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MoveAdvanceReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MoveAdvanceReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MoveAdvanceReply<'bldr>> {
+        let mut builder = MoveAdvanceReplyBuilder::new(_fbb);
+        builder.add_version(args.version);
+        if let Some(x) = args.current { builder.add_current(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveAdvanceReply::VT_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn current(&self) -> Option<PartitionMove<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<PartitionMove>>(MoveAdvanceReply::VT_CURRENT, None)}
-  }
+    #[inline]
+    pub fn version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveAdvanceReply::VT_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn current(&self) -> Option<PartitionMove<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<PartitionMove>>(MoveAdvanceReply::VT_CURRENT, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MoveAdvanceReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<PartitionMove>>("current", Self::VT_CURRENT, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("version", Self::VT_VERSION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<PartitionMove>>("current", Self::VT_CURRENT, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MoveAdvanceReplyArgs<'a> {
     pub version: u64,
     pub current: Option<::flatbuffers::WIPOffset<PartitionMove<'a>>>,
 }
+
 impl<'a> Default for MoveAdvanceReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MoveAdvanceReplyArgs {
-      version: 0,
-      current: None,
+    #[inline]
+    fn default() -> Self {
+        MoveAdvanceReplyArgs {
+            version: 0,
+            current: None,
+        }
     }
-  }
 }
 
 pub struct MoveAdvanceReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MoveAdvanceReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_version(&mut self, version: u64) {
-    self.fbb_.push_slot::<u64>(MoveAdvanceReply::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn add_current(&mut self, current: ::flatbuffers::WIPOffset<PartitionMove<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<PartitionMove>>(MoveAdvanceReply::VT_CURRENT, current);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveAdvanceReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MoveAdvanceReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_version(&mut self, version: u64) {
+        self.fbb_.push_slot::<u64>(MoveAdvanceReply::VT_VERSION, version, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveAdvanceReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_current(&mut self, current: ::flatbuffers::WIPOffset<PartitionMove<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<PartitionMove>>(MoveAdvanceReply::VT_CURRENT, current);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveAdvanceReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MoveAdvanceReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveAdvanceReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MoveAdvanceReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MoveAdvanceReply");
-      ds.field("version", &self.version());
-      ds.field("current", &self.current());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MoveAdvanceReply");
+        ds.field("version", &self.version());
+        ds.field("current", &self.current());
+        ds.finish()
+    }
 }
-pub enum MovePositionOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MovePositionOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MovePosition<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MovePosition<'a> {
-  type Inner = MovePosition<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MovePosition<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MovePosition<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_OFFSET: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_OFFSET: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MovePosition { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MovePositionArgs
-  ) -> ::flatbuffers::WIPOffset<MovePosition<'bldr>> {
-    let mut builder = MovePositionBuilder::new(_fbb);
-    builder.add_offset(args.offset);
-    builder.add_partition(args.partition);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MovePosition { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MovePositionArgs
+    ) -> ::flatbuffers::WIPOffset<MovePosition<'bldr>> {
+        let mut builder = MovePositionBuilder::new(_fbb);
+        builder.add_offset(args.offset);
+        builder.add_partition(args.partition);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MovePosition::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn offset(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MovePosition::VT_OFFSET, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MovePosition::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MovePosition::VT_OFFSET, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MovePosition<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MovePositionArgs {
     pub partition: u32,
     pub offset: u64,
 }
+
 impl<'a> Default for MovePositionArgs {
-  #[inline]
-  fn default() -> Self {
-    MovePositionArgs {
-      partition: 0,
-      offset: 0,
+    #[inline]
+    fn default() -> Self {
+        MovePositionArgs {
+            partition: 0,
+            offset: 0,
+        }
     }
-  }
 }
 
 pub struct MovePositionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MovePositionBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(MovePosition::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_offset(&mut self, offset: u64) {
-    self.fbb_.push_slot::<u64>(MovePosition::VT_OFFSET, offset, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MovePositionBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MovePositionBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(MovePosition::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MovePosition<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_offset(&mut self, offset: u64) {
+        self.fbb_.push_slot::<u64>(MovePosition::VT_OFFSET, offset, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MovePositionBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MovePositionBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MovePosition<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MovePosition<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MovePosition");
-      ds.field("partition", &self.partition());
-      ds.field("offset", &self.offset());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MovePosition");
+        ds.field("partition", &self.partition());
+        ds.field("offset", &self.offset());
+        ds.finish()
+    }
 }
-pub enum MoveExportOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MoveExportOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MoveExport<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MoveExport<'a> {
-  type Inner = MoveExport<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MoveExport<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MoveExport<'a> {
-  pub const VT_LANE: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ID: ::flatbuffers::VOffsetT = 6;
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 8;
-  pub const VT_ATTEMPT: ::flatbuffers::VOffsetT = 10;
-  pub const VT_POSITIONS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_LANE: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 6;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 8;
+    pub const VT_ATTEMPT: ::flatbuffers::VOffsetT = 10;
+    pub const VT_POSITIONS: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MoveExport { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MoveExportArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MoveExport<'bldr>> {
-    let mut builder = MoveExportBuilder::new(_fbb);
-    builder.add_version(args.version);
-    builder.add_id(args.id);
-    if let Some(x) = args.positions { builder.add_positions(x); }
-    builder.add_attempt(args.attempt);
-    builder.add_lane(args.lane);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MoveExport { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MoveExportArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MoveExport<'bldr>> {
+        let mut builder = MoveExportBuilder::new(_fbb);
+        builder.add_version(args.version);
+        builder.add_id(args.id);
+        if let Some(x) = args.positions { builder.add_positions(x); }
+        builder.add_attempt(args.attempt);
+        builder.add_lane(args.lane);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn lane(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MoveExport::VT_LANE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn id(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveExport::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveExport::VT_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn attempt(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MoveExport::VT_ATTEMPT, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn positions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition>>>>(MoveExport::VT_POSITIONS, None)}
-  }
+    #[inline]
+    pub fn lane(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MoveExport::VT_LANE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn id(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveExport::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveExport::VT_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn attempt(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MoveExport::VT_ATTEMPT, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn positions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition>>>>(MoveExport::VT_POSITIONS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MoveExport<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("lane", Self::VT_LANE, false)?
-     .visit_field::<u64>("id", Self::VT_ID, false)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .visit_field::<u32>("attempt", Self::VT_ATTEMPT, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<MovePosition>>>>("positions", Self::VT_POSITIONS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("lane", Self::VT_LANE, false)?
+            .visit_field::<u64>("id", Self::VT_ID, false)?
+            .visit_field::<u64>("version", Self::VT_VERSION, false)?
+            .visit_field::<u32>("attempt", Self::VT_ATTEMPT, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<MovePosition>>>>("positions", Self::VT_POSITIONS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MoveExportArgs<'a> {
     pub lane: u32,
     pub id: u64,
@@ -1454,193 +1586,212 @@ pub struct MoveExportArgs<'a> {
     pub attempt: u32,
     pub positions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition<'a>>>>>,
 }
+
 impl<'a> Default for MoveExportArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MoveExportArgs {
-      lane: 0,
-      id: 0,
-      version: 0,
-      attempt: 0,
-      positions: None,
+    #[inline]
+    fn default() -> Self {
+        MoveExportArgs {
+            lane: 0,
+            id: 0,
+            version: 0,
+            attempt: 0,
+            positions: None,
+        }
     }
-  }
 }
 
 pub struct MoveExportBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MoveExportBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_lane(&mut self, lane: u32) {
-    self.fbb_.push_slot::<u32>(MoveExport::VT_LANE, lane, 0);
-  }
-  #[inline]
-  pub fn add_id(&mut self, id: u64) {
-    self.fbb_.push_slot::<u64>(MoveExport::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_version(&mut self, version: u64) {
-    self.fbb_.push_slot::<u64>(MoveExport::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn add_attempt(&mut self, attempt: u32) {
-    self.fbb_.push_slot::<u32>(MoveExport::VT_ATTEMPT, attempt, 0);
-  }
-  #[inline]
-  pub fn add_positions(&mut self, positions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<MovePosition<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveExport::VT_POSITIONS, positions);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveExportBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MoveExportBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_lane(&mut self, lane: u32) {
+        self.fbb_.push_slot::<u32>(MoveExport::VT_LANE, lane, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveExport<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_id(&mut self, id: u64) {
+        self.fbb_.push_slot::<u64>(MoveExport::VT_ID, id, 0);
+    }
+
+    #[inline]
+    pub fn add_version(&mut self, version: u64) {
+        self.fbb_.push_slot::<u64>(MoveExport::VT_VERSION, version, 0);
+    }
+
+    #[inline]
+    pub fn add_attempt(&mut self, attempt: u32) {
+        self.fbb_.push_slot::<u32>(MoveExport::VT_ATTEMPT, attempt, 0);
+    }
+
+    #[inline]
+    pub fn add_positions(&mut self, positions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<MovePosition<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveExport::VT_POSITIONS, positions);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveExportBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MoveExportBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveExport<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MoveExport<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MoveExport");
-      ds.field("lane", &self.lane());
-      ds.field("id", &self.id());
-      ds.field("version", &self.version());
-      ds.field("attempt", &self.attempt());
-      ds.field("positions", &self.positions());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MoveExport");
+        ds.field("lane", &self.lane());
+        ds.field("id", &self.id());
+        ds.field("version", &self.version());
+        ds.field("attempt", &self.attempt());
+        ds.field("positions", &self.positions());
+        ds.finish()
+    }
 }
-pub enum MoveExportReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MoveExportReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MoveExportReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MoveExportReply<'a> {
-  type Inner = MoveExportReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MoveExportReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MoveExportReply<'a> {
-  pub const VT_CHUNK: ::flatbuffers::VOffsetT = 4;
-  pub const VT_POSITIONS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_OFFSETS_LEFT: ::flatbuffers::VOffsetT = 8;
-  pub const VT_STORED_BYTES: ::flatbuffers::VOffsetT = 10;
-  pub const VT_HAS_ATOMIC_WRITES: ::flatbuffers::VOffsetT = 12;
-  pub const VT_HAS_UNSAVED_TRIM: ::flatbuffers::VOffsetT = 14;
-  pub const VT_HAS_HANDOVER: ::flatbuffers::VOffsetT = 16;
-  pub const VT_OPEN_TRANSACTION: ::flatbuffers::VOffsetT = 18;
+    pub const VT_CHUNK: ::flatbuffers::VOffsetT = 4;
+    pub const VT_POSITIONS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_OFFSETS_LEFT: ::flatbuffers::VOffsetT = 8;
+    pub const VT_STORED_BYTES: ::flatbuffers::VOffsetT = 10;
+    pub const VT_HAS_ATOMIC_WRITES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_HAS_UNSAVED_TRIM: ::flatbuffers::VOffsetT = 14;
+    pub const VT_HAS_HANDOVER: ::flatbuffers::VOffsetT = 16;
+    pub const VT_OPEN_TRANSACTION: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MoveExportReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MoveExportReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MoveExportReply<'bldr>> {
-    let mut builder = MoveExportReplyBuilder::new(_fbb);
-    if let Some(x) = args.open_transaction { builder.add_open_transaction(x); }
-    builder.add_stored_bytes(args.stored_bytes);
-    builder.add_offsets_left(args.offsets_left);
-    if let Some(x) = args.positions { builder.add_positions(x); }
-    if let Some(x) = args.chunk { builder.add_chunk(x); }
-    builder.add_has_handover(args.has_handover);
-    builder.add_has_unsaved_trim(args.has_unsaved_trim);
-    builder.add_has_atomic_writes(args.has_atomic_writes);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MoveExportReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MoveExportReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MoveExportReply<'bldr>> {
+        let mut builder = MoveExportReplyBuilder::new(_fbb);
+        if let Some(x) = args.open_transaction { builder.add_open_transaction(x); }
+        builder.add_stored_bytes(args.stored_bytes);
+        builder.add_offsets_left(args.offsets_left);
+        if let Some(x) = args.positions { builder.add_positions(x); }
+        if let Some(x) = args.chunk { builder.add_chunk(x); }
+        builder.add_has_handover(args.has_handover);
+        builder.add_has_unsaved_trim(args.has_unsaved_trim);
+        builder.add_has_atomic_writes(args.has_atomic_writes);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn chunk(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(MoveExportReply::VT_CHUNK, None)}
-  }
-  #[inline]
-  pub fn positions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition>>>>(MoveExportReply::VT_POSITIONS, None)}
-  }
-  #[inline]
-  pub fn offsets_left(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveExportReply::VT_OFFSETS_LEFT, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn stored_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveExportReply::VT_STORED_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn has_atomic_writes(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(MoveExportReply::VT_HAS_ATOMIC_WRITES, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn has_unsaved_trim(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(MoveExportReply::VT_HAS_UNSAVED_TRIM, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn has_handover(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(MoveExportReply::VT_HAS_HANDOVER, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn open_transaction(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveExportReply::VT_OPEN_TRANSACTION, None)}
-  }
+    #[inline]
+    pub fn chunk(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(MoveExportReply::VT_CHUNK, None)}
+    }
+
+    #[inline]
+    pub fn positions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition>>>>(MoveExportReply::VT_POSITIONS, None)}
+    }
+
+    #[inline]
+    pub fn offsets_left(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveExportReply::VT_OFFSETS_LEFT, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn stored_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveExportReply::VT_STORED_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn has_atomic_writes(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(MoveExportReply::VT_HAS_ATOMIC_WRITES, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn has_unsaved_trim(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(MoveExportReply::VT_HAS_UNSAVED_TRIM, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn has_handover(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(MoveExportReply::VT_HAS_HANDOVER, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn open_transaction(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveExportReply::VT_OPEN_TRANSACTION, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MoveExportReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("chunk", Self::VT_CHUNK, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<MovePosition>>>>("positions", Self::VT_POSITIONS, false)?
-     .visit_field::<u64>("offsets_left", Self::VT_OFFSETS_LEFT, false)?
-     .visit_field::<u64>("stored_bytes", Self::VT_STORED_BYTES, false)?
-     .visit_field::<bool>("has_atomic_writes", Self::VT_HAS_ATOMIC_WRITES, false)?
-     .visit_field::<bool>("has_unsaved_trim", Self::VT_HAS_UNSAVED_TRIM, false)?
-     .visit_field::<bool>("has_handover", Self::VT_HAS_HANDOVER, false)?
-     .visit_field::<u64>("open_transaction", Self::VT_OPEN_TRANSACTION, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("chunk", Self::VT_CHUNK, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<MovePosition>>>>("positions", Self::VT_POSITIONS, false)?
+            .visit_field::<u64>("offsets_left", Self::VT_OFFSETS_LEFT, false)?
+            .visit_field::<u64>("stored_bytes", Self::VT_STORED_BYTES, false)?
+            .visit_field::<bool>("has_atomic_writes", Self::VT_HAS_ATOMIC_WRITES, false)?
+            .visit_field::<bool>("has_unsaved_trim", Self::VT_HAS_UNSAVED_TRIM, false)?
+            .visit_field::<bool>("has_handover", Self::VT_HAS_HANDOVER, false)?
+            .visit_field::<u64>("open_transaction", Self::VT_OPEN_TRANSACTION, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MoveExportReplyArgs<'a> {
     pub chunk: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub positions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition<'a>>>>>,
@@ -1651,328 +1802,361 @@ pub struct MoveExportReplyArgs<'a> {
     pub has_handover: bool,
     pub open_transaction: Option<u64>,
 }
+
 impl<'a> Default for MoveExportReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MoveExportReplyArgs {
-      chunk: None,
-      positions: None,
-      offsets_left: 0,
-      stored_bytes: 0,
-      has_atomic_writes: false,
-      has_unsaved_trim: false,
-      has_handover: false,
-      open_transaction: None,
+    #[inline]
+    fn default() -> Self {
+        MoveExportReplyArgs {
+            chunk: None,
+            positions: None,
+            offsets_left: 0,
+            stored_bytes: 0,
+            has_atomic_writes: false,
+            has_unsaved_trim: false,
+            has_handover: false,
+            open_transaction: None,
+        }
     }
-  }
 }
 
 pub struct MoveExportReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MoveExportReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_chunk(&mut self, chunk: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveExportReply::VT_CHUNK, chunk);
-  }
-  #[inline]
-  pub fn add_positions(&mut self, positions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<MovePosition<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveExportReply::VT_POSITIONS, positions);
-  }
-  #[inline]
-  pub fn add_offsets_left(&mut self, offsets_left: u64) {
-    self.fbb_.push_slot::<u64>(MoveExportReply::VT_OFFSETS_LEFT, offsets_left, 0);
-  }
-  #[inline]
-  pub fn add_stored_bytes(&mut self, stored_bytes: u64) {
-    self.fbb_.push_slot::<u64>(MoveExportReply::VT_STORED_BYTES, stored_bytes, 0);
-  }
-  #[inline]
-  pub fn add_has_atomic_writes(&mut self, has_atomic_writes: bool) {
-    self.fbb_.push_slot::<bool>(MoveExportReply::VT_HAS_ATOMIC_WRITES, has_atomic_writes, false);
-  }
-  #[inline]
-  pub fn add_has_unsaved_trim(&mut self, has_unsaved_trim: bool) {
-    self.fbb_.push_slot::<bool>(MoveExportReply::VT_HAS_UNSAVED_TRIM, has_unsaved_trim, false);
-  }
-  #[inline]
-  pub fn add_has_handover(&mut self, has_handover: bool) {
-    self.fbb_.push_slot::<bool>(MoveExportReply::VT_HAS_HANDOVER, has_handover, false);
-  }
-  #[inline]
-  pub fn add_open_transaction(&mut self, open_transaction: u64) {
-    self.fbb_.push_slot_always::<u64>(MoveExportReply::VT_OPEN_TRANSACTION, open_transaction);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveExportReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MoveExportReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_chunk(&mut self, chunk: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveExportReply::VT_CHUNK, chunk);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveExportReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_positions(&mut self, positions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<MovePosition<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveExportReply::VT_POSITIONS, positions);
+    }
+
+    #[inline]
+    pub fn add_offsets_left(&mut self, offsets_left: u64) {
+        self.fbb_.push_slot::<u64>(MoveExportReply::VT_OFFSETS_LEFT, offsets_left, 0);
+    }
+
+    #[inline]
+    pub fn add_stored_bytes(&mut self, stored_bytes: u64) {
+        self.fbb_.push_slot::<u64>(MoveExportReply::VT_STORED_BYTES, stored_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_has_atomic_writes(&mut self, has_atomic_writes: bool) {
+        self.fbb_.push_slot::<bool>(MoveExportReply::VT_HAS_ATOMIC_WRITES, has_atomic_writes, false);
+    }
+
+    #[inline]
+    pub fn add_has_unsaved_trim(&mut self, has_unsaved_trim: bool) {
+        self.fbb_.push_slot::<bool>(MoveExportReply::VT_HAS_UNSAVED_TRIM, has_unsaved_trim, false);
+    }
+
+    #[inline]
+    pub fn add_has_handover(&mut self, has_handover: bool) {
+        self.fbb_.push_slot::<bool>(MoveExportReply::VT_HAS_HANDOVER, has_handover, false);
+    }
+
+    #[inline]
+    pub fn add_open_transaction(&mut self, open_transaction: u64) {
+        self.fbb_.push_slot_always::<u64>(MoveExportReply::VT_OPEN_TRANSACTION, open_transaction);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveExportReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MoveExportReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveExportReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MoveExportReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MoveExportReply");
-      ds.field("chunk", &self.chunk());
-      ds.field("positions", &self.positions());
-      ds.field("offsets_left", &self.offsets_left());
-      ds.field("stored_bytes", &self.stored_bytes());
-      ds.field("has_atomic_writes", &self.has_atomic_writes());
-      ds.field("has_unsaved_trim", &self.has_unsaved_trim());
-      ds.field("has_handover", &self.has_handover());
-      ds.field("open_transaction", &self.open_transaction());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MoveExportReply");
+        ds.field("chunk", &self.chunk());
+        ds.field("positions", &self.positions());
+        ds.field("offsets_left", &self.offsets_left());
+        ds.field("stored_bytes", &self.stored_bytes());
+        ds.field("has_atomic_writes", &self.has_atomic_writes());
+        ds.field("has_unsaved_trim", &self.has_unsaved_trim());
+        ds.field("has_handover", &self.has_handover());
+        ds.field("open_transaction", &self.open_transaction());
+        ds.finish()
+    }
 }
-pub enum MoveImportOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MoveImportOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MoveImport<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MoveImport<'a> {
-  type Inner = MoveImport<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MoveImport<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MoveImport<'a> {
-  pub const VT_LANE: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ID: ::flatbuffers::VOffsetT = 6;
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 8;
-  pub const VT_CHUNK: ::flatbuffers::VOffsetT = 10;
+    pub const VT_LANE: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 6;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 8;
+    pub const VT_CHUNK: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MoveImport { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MoveImportArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MoveImport<'bldr>> {
-    let mut builder = MoveImportBuilder::new(_fbb);
-    builder.add_version(args.version);
-    builder.add_id(args.id);
-    if let Some(x) = args.chunk { builder.add_chunk(x); }
-    builder.add_lane(args.lane);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MoveImport { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MoveImportArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MoveImport<'bldr>> {
+        let mut builder = MoveImportBuilder::new(_fbb);
+        builder.add_version(args.version);
+        builder.add_id(args.id);
+        if let Some(x) = args.chunk { builder.add_chunk(x); }
+        builder.add_lane(args.lane);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn lane(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(MoveImport::VT_LANE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn id(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveImport::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(MoveImport::VT_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn chunk(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(MoveImport::VT_CHUNK, None)}
-  }
+    #[inline]
+    pub fn lane(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(MoveImport::VT_LANE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn id(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveImport::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(MoveImport::VT_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn chunk(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(MoveImport::VT_CHUNK, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MoveImport<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("lane", Self::VT_LANE, false)?
-     .visit_field::<u64>("id", Self::VT_ID, false)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("chunk", Self::VT_CHUNK, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("lane", Self::VT_LANE, false)?
+            .visit_field::<u64>("id", Self::VT_ID, false)?
+            .visit_field::<u64>("version", Self::VT_VERSION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("chunk", Self::VT_CHUNK, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MoveImportArgs<'a> {
     pub lane: u32,
     pub id: u64,
     pub version: u64,
     pub chunk: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
+
 impl<'a> Default for MoveImportArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MoveImportArgs {
-      lane: 0,
-      id: 0,
-      version: 0,
-      chunk: None,
+    #[inline]
+    fn default() -> Self {
+        MoveImportArgs {
+            lane: 0,
+            id: 0,
+            version: 0,
+            chunk: None,
+        }
     }
-  }
 }
 
 pub struct MoveImportBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MoveImportBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_lane(&mut self, lane: u32) {
-    self.fbb_.push_slot::<u32>(MoveImport::VT_LANE, lane, 0);
-  }
-  #[inline]
-  pub fn add_id(&mut self, id: u64) {
-    self.fbb_.push_slot::<u64>(MoveImport::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_version(&mut self, version: u64) {
-    self.fbb_.push_slot::<u64>(MoveImport::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn add_chunk(&mut self, chunk: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveImport::VT_CHUNK, chunk);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveImportBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MoveImportBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_lane(&mut self, lane: u32) {
+        self.fbb_.push_slot::<u32>(MoveImport::VT_LANE, lane, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveImport<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_id(&mut self, id: u64) {
+        self.fbb_.push_slot::<u64>(MoveImport::VT_ID, id, 0);
+    }
+
+    #[inline]
+    pub fn add_version(&mut self, version: u64) {
+        self.fbb_.push_slot::<u64>(MoveImport::VT_VERSION, version, 0);
+    }
+
+    #[inline]
+    pub fn add_chunk(&mut self, chunk: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveImport::VT_CHUNK, chunk);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveImportBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MoveImportBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveImport<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MoveImport<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MoveImport");
-      ds.field("lane", &self.lane());
-      ds.field("id", &self.id());
-      ds.field("version", &self.version());
-      ds.field("chunk", &self.chunk());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MoveImport");
+        ds.field("lane", &self.lane());
+        ds.field("id", &self.id());
+        ds.field("version", &self.version());
+        ds.field("chunk", &self.chunk());
+        ds.finish()
+    }
 }
-pub enum MoveImportReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum MoveImportReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct MoveImportReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for MoveImportReply<'a> {
-  type Inner = MoveImportReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = MoveImportReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> MoveImportReply<'a> {
-  pub const VT_POSITIONS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_POSITIONS: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    MoveImportReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args MoveImportReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<MoveImportReply<'bldr>> {
-    let mut builder = MoveImportReplyBuilder::new(_fbb);
-    if let Some(x) = args.positions { builder.add_positions(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        MoveImportReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args MoveImportReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<MoveImportReply<'bldr>> {
+        let mut builder = MoveImportReplyBuilder::new(_fbb);
+        if let Some(x) = args.positions { builder.add_positions(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn positions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition>>>>(MoveImportReply::VT_POSITIONS, None)}
-  }
+    #[inline]
+    pub fn positions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition>>>>(MoveImportReply::VT_POSITIONS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for MoveImportReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<MovePosition>>>>("positions", Self::VT_POSITIONS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<MovePosition>>>>("positions", Self::VT_POSITIONS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct MoveImportReplyArgs<'a> {
     pub positions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<MovePosition<'a>>>>>,
 }
+
 impl<'a> Default for MoveImportReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    MoveImportReplyArgs {
-      positions: None,
+    #[inline]
+    fn default() -> Self {
+        MoveImportReplyArgs {
+            positions: None,
+        }
     }
-  }
 }
 
 pub struct MoveImportReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> MoveImportReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_positions(&mut self, positions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<MovePosition<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveImportReply::VT_POSITIONS, positions);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveImportReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    MoveImportReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_positions(&mut self, positions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<MovePosition<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(MoveImportReply::VT_POSITIONS, positions);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveImportReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> MoveImportReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        MoveImportReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<MoveImportReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for MoveImportReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("MoveImportReply");
-      ds.field("positions", &self.positions());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("MoveImportReply");
+        ds.field("positions", &self.positions());
+        ds.finish()
+    }
 }

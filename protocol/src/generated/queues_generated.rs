@@ -2,140 +2,150 @@
 // @generated
 extern crate alloc;
 
-
 pub enum QueueSettingsOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueSettings<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueSettings<'a> {
-  type Inner = QueueSettings<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueSettings<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueSettings<'a> {
-  pub const VT_LEASE_MS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_DELIVERIES_MAX: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LEASES_MAX: ::flatbuffers::VOffsetT = 8;
-  pub const VT_BACKOFF_MS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_BACKOFF_MS_MAX: ::flatbuffers::VOffsetT = 12;
-  pub const VT_DELAY_MS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_ORDER_BY_KEY: ::flatbuffers::VOffsetT = 16;
-  pub const VT_DEAD_LETTER_TOPIC: ::flatbuffers::VOffsetT = 18;
-  pub const VT_WINDOW_BYTES: ::flatbuffers::VOffsetT = 20;
+    pub const VT_LEASE_MS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_DELIVERIES_MAX: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LEASES_MAX: ::flatbuffers::VOffsetT = 8;
+    pub const VT_BACKOFF_MS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_BACKOFF_MS_MAX: ::flatbuffers::VOffsetT = 12;
+    pub const VT_DELAY_MS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_ORDER_BY_KEY: ::flatbuffers::VOffsetT = 16;
+    pub const VT_DEAD_LETTER_TOPIC: ::flatbuffers::VOffsetT = 18;
+    pub const VT_WINDOW_BYTES: ::flatbuffers::VOffsetT = 20;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueSettings { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueSettingsArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueSettings<'bldr>> {
-    let mut builder = QueueSettingsBuilder::new(_fbb);
-    builder.add_window_bytes(args.window_bytes);
-    if let Some(x) = args.dead_letter_topic { builder.add_dead_letter_topic(x); }
-    builder.add_delay_ms(args.delay_ms);
-    builder.add_backoff_ms_max(args.backoff_ms_max);
-    builder.add_backoff_ms(args.backoff_ms);
-    builder.add_leases_max(args.leases_max);
-    builder.add_deliveries_max(args.deliveries_max);
-    builder.add_lease_ms(args.lease_ms);
-    builder.add_order_by_key(args.order_by_key);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueSettings { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueSettingsArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueSettings<'bldr>> {
+        let mut builder = QueueSettingsBuilder::new(_fbb);
+        builder.add_window_bytes(args.window_bytes);
+        if let Some(x) = args.dead_letter_topic { builder.add_dead_letter_topic(x); }
+        builder.add_delay_ms(args.delay_ms);
+        builder.add_backoff_ms_max(args.backoff_ms_max);
+        builder.add_backoff_ms(args.backoff_ms);
+        builder.add_leases_max(args.leases_max);
+        builder.add_deliveries_max(args.deliveries_max);
+        builder.add_lease_ms(args.lease_ms);
+        builder.add_order_by_key(args.order_by_key);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn lease_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueSettings::VT_LEASE_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn deliveries_max(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueSettings::VT_DELIVERIES_MAX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn leases_max(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueSettings::VT_LEASES_MAX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn backoff_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueSettings::VT_BACKOFF_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn backoff_ms_max(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueSettings::VT_BACKOFF_MS_MAX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn delay_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueSettings::VT_DELAY_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn order_by_key(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueSettings::VT_ORDER_BY_KEY, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn dead_letter_topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueSettings::VT_DEAD_LETTER_TOPIC, None)}
-  }
-  #[inline]
-  pub fn window_bytes(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueSettings::VT_WINDOW_BYTES, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn lease_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueSettings::VT_LEASE_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn deliveries_max(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueSettings::VT_DELIVERIES_MAX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn leases_max(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueSettings::VT_LEASES_MAX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn backoff_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueSettings::VT_BACKOFF_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn backoff_ms_max(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueSettings::VT_BACKOFF_MS_MAX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn delay_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueSettings::VT_DELAY_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn order_by_key(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueSettings::VT_ORDER_BY_KEY, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn dead_letter_topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueSettings::VT_DEAD_LETTER_TOPIC, None)}
+    }
+
+    #[inline]
+    pub fn window_bytes(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueSettings::VT_WINDOW_BYTES, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueSettings<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("lease_ms", Self::VT_LEASE_MS, false)?
-     .visit_field::<u32>("deliveries_max", Self::VT_DELIVERIES_MAX, false)?
-     .visit_field::<u32>("leases_max", Self::VT_LEASES_MAX, false)?
-     .visit_field::<u32>("backoff_ms", Self::VT_BACKOFF_MS, false)?
-     .visit_field::<u32>("backoff_ms_max", Self::VT_BACKOFF_MS_MAX, false)?
-     .visit_field::<u32>("delay_ms", Self::VT_DELAY_MS, false)?
-     .visit_field::<bool>("order_by_key", Self::VT_ORDER_BY_KEY, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("dead_letter_topic", Self::VT_DEAD_LETTER_TOPIC, false)?
-     .visit_field::<u32>("window_bytes", Self::VT_WINDOW_BYTES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("lease_ms", Self::VT_LEASE_MS, false)?
+            .visit_field::<u32>("deliveries_max", Self::VT_DELIVERIES_MAX, false)?
+            .visit_field::<u32>("leases_max", Self::VT_LEASES_MAX, false)?
+            .visit_field::<u32>("backoff_ms", Self::VT_BACKOFF_MS, false)?
+            .visit_field::<u32>("backoff_ms_max", Self::VT_BACKOFF_MS_MAX, false)?
+            .visit_field::<u32>("delay_ms", Self::VT_DELAY_MS, false)?
+            .visit_field::<bool>("order_by_key", Self::VT_ORDER_BY_KEY, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("dead_letter_topic", Self::VT_DEAD_LETTER_TOPIC, false)?
+            .visit_field::<u32>("window_bytes", Self::VT_WINDOW_BYTES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueSettingsArgs<'a> {
     pub lease_ms: u32,
     pub deliveries_max: u32,
@@ -147,197 +157,218 @@ pub struct QueueSettingsArgs<'a> {
     pub dead_letter_topic: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub window_bytes: u32,
 }
+
 impl<'a> Default for QueueSettingsArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueSettingsArgs {
-      lease_ms: 0,
-      deliveries_max: 0,
-      leases_max: 0,
-      backoff_ms: 0,
-      backoff_ms_max: 0,
-      delay_ms: 0,
-      order_by_key: false,
-      dead_letter_topic: None,
-      window_bytes: 0,
+    #[inline]
+    fn default() -> Self {
+        QueueSettingsArgs {
+            lease_ms: 0,
+            deliveries_max: 0,
+            leases_max: 0,
+            backoff_ms: 0,
+            backoff_ms_max: 0,
+            delay_ms: 0,
+            order_by_key: false,
+            dead_letter_topic: None,
+            window_bytes: 0,
+        }
     }
-  }
 }
 
 pub struct QueueSettingsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueSettingsBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_lease_ms(&mut self, lease_ms: u32) {
-    self.fbb_.push_slot::<u32>(QueueSettings::VT_LEASE_MS, lease_ms, 0);
-  }
-  #[inline]
-  pub fn add_deliveries_max(&mut self, deliveries_max: u32) {
-    self.fbb_.push_slot::<u32>(QueueSettings::VT_DELIVERIES_MAX, deliveries_max, 0);
-  }
-  #[inline]
-  pub fn add_leases_max(&mut self, leases_max: u32) {
-    self.fbb_.push_slot::<u32>(QueueSettings::VT_LEASES_MAX, leases_max, 0);
-  }
-  #[inline]
-  pub fn add_backoff_ms(&mut self, backoff_ms: u32) {
-    self.fbb_.push_slot::<u32>(QueueSettings::VT_BACKOFF_MS, backoff_ms, 0);
-  }
-  #[inline]
-  pub fn add_backoff_ms_max(&mut self, backoff_ms_max: u32) {
-    self.fbb_.push_slot::<u32>(QueueSettings::VT_BACKOFF_MS_MAX, backoff_ms_max, 0);
-  }
-  #[inline]
-  pub fn add_delay_ms(&mut self, delay_ms: u32) {
-    self.fbb_.push_slot::<u32>(QueueSettings::VT_DELAY_MS, delay_ms, 0);
-  }
-  #[inline]
-  pub fn add_order_by_key(&mut self, order_by_key: bool) {
-    self.fbb_.push_slot::<bool>(QueueSettings::VT_ORDER_BY_KEY, order_by_key, false);
-  }
-  #[inline]
-  pub fn add_dead_letter_topic(&mut self, dead_letter_topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueSettings::VT_DEAD_LETTER_TOPIC, dead_letter_topic);
-  }
-  #[inline]
-  pub fn add_window_bytes(&mut self, window_bytes: u32) {
-    self.fbb_.push_slot::<u32>(QueueSettings::VT_WINDOW_BYTES, window_bytes, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueSettingsBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueSettingsBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_lease_ms(&mut self, lease_ms: u32) {
+        self.fbb_.push_slot::<u32>(QueueSettings::VT_LEASE_MS, lease_ms, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueSettings<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_deliveries_max(&mut self, deliveries_max: u32) {
+        self.fbb_.push_slot::<u32>(QueueSettings::VT_DELIVERIES_MAX, deliveries_max, 0);
+    }
+
+    #[inline]
+    pub fn add_leases_max(&mut self, leases_max: u32) {
+        self.fbb_.push_slot::<u32>(QueueSettings::VT_LEASES_MAX, leases_max, 0);
+    }
+
+    #[inline]
+    pub fn add_backoff_ms(&mut self, backoff_ms: u32) {
+        self.fbb_.push_slot::<u32>(QueueSettings::VT_BACKOFF_MS, backoff_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_backoff_ms_max(&mut self, backoff_ms_max: u32) {
+        self.fbb_.push_slot::<u32>(QueueSettings::VT_BACKOFF_MS_MAX, backoff_ms_max, 0);
+    }
+
+    #[inline]
+    pub fn add_delay_ms(&mut self, delay_ms: u32) {
+        self.fbb_.push_slot::<u32>(QueueSettings::VT_DELAY_MS, delay_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_order_by_key(&mut self, order_by_key: bool) {
+        self.fbb_.push_slot::<bool>(QueueSettings::VT_ORDER_BY_KEY, order_by_key, false);
+    }
+
+    #[inline]
+    pub fn add_dead_letter_topic(&mut self, dead_letter_topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueSettings::VT_DEAD_LETTER_TOPIC, dead_letter_topic);
+    }
+
+    #[inline]
+    pub fn add_window_bytes(&mut self, window_bytes: u32) {
+        self.fbb_.push_slot::<u32>(QueueSettings::VT_WINDOW_BYTES, window_bytes, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueSettingsBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueSettingsBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueSettings<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueSettings<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueSettings");
-      ds.field("lease_ms", &self.lease_ms());
-      ds.field("deliveries_max", &self.deliveries_max());
-      ds.field("leases_max", &self.leases_max());
-      ds.field("backoff_ms", &self.backoff_ms());
-      ds.field("backoff_ms_max", &self.backoff_ms_max());
-      ds.field("delay_ms", &self.delay_ms());
-      ds.field("order_by_key", &self.order_by_key());
-      ds.field("dead_letter_topic", &self.dead_letter_topic());
-      ds.field("window_bytes", &self.window_bytes());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueSettings");
+        ds.field("lease_ms", &self.lease_ms());
+        ds.field("deliveries_max", &self.deliveries_max());
+        ds.field("leases_max", &self.leases_max());
+        ds.field("backoff_ms", &self.backoff_ms());
+        ds.field("backoff_ms_max", &self.backoff_ms_max());
+        ds.field("delay_ms", &self.delay_ms());
+        ds.field("order_by_key", &self.order_by_key());
+        ds.field("dead_letter_topic", &self.dead_letter_topic());
+        ds.field("window_bytes", &self.window_bytes());
+        ds.finish()
+    }
 }
-pub enum QueueAckOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueAckOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueAck<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueAck<'a> {
-  type Inner = QueueAck<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueAck<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueAck<'a> {
-  pub const VT_LEASE: ::flatbuffers::VOffsetT = 4;
-  pub const VT_FIRST: ::flatbuffers::VOffsetT = 6;
-  pub const VT_COUNT: ::flatbuffers::VOffsetT = 8;
-  pub const VT_ACTION: ::flatbuffers::VOffsetT = 10;
-  pub const VT_TIME_MS: ::flatbuffers::VOffsetT = 12;
-  pub const VT_REASON: ::flatbuffers::VOffsetT = 14;
+    pub const VT_LEASE: ::flatbuffers::VOffsetT = 4;
+    pub const VT_FIRST: ::flatbuffers::VOffsetT = 6;
+    pub const VT_COUNT: ::flatbuffers::VOffsetT = 8;
+    pub const VT_ACTION: ::flatbuffers::VOffsetT = 10;
+    pub const VT_TIME_MS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_REASON: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueAck { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueAckArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueAck<'bldr>> {
-    let mut builder = QueueAckBuilder::new(_fbb);
-    builder.add_first(args.first);
-    builder.add_lease(args.lease);
-    if let Some(x) = args.reason { builder.add_reason(x); }
-    builder.add_time_ms(args.time_ms);
-    builder.add_count(args.count);
-    builder.add_action(args.action);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueAck { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueAckArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueAck<'bldr>> {
+        let mut builder = QueueAckBuilder::new(_fbb);
+        builder.add_first(args.first);
+        builder.add_lease(args.lease);
+        if let Some(x) = args.reason { builder.add_reason(x); }
+        builder.add_time_ms(args.time_ms);
+        builder.add_count(args.count);
+        builder.add_action(args.action);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn lease(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueAck::VT_LEASE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn first(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueAck::VT_FIRST, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn count(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueAck::VT_COUNT, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn action(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(QueueAck::VT_ACTION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn time_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueAck::VT_TIME_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn reason(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueAck::VT_REASON, None)}
-  }
+    #[inline]
+    pub fn lease(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueAck::VT_LEASE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn first(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueAck::VT_FIRST, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn count(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueAck::VT_COUNT, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn action(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(QueueAck::VT_ACTION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn time_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueAck::VT_TIME_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn reason(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueAck::VT_REASON, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueAck<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("lease", Self::VT_LEASE, false)?
-     .visit_field::<u64>("first", Self::VT_FIRST, false)?
-     .visit_field::<u32>("count", Self::VT_COUNT, false)?
-     .visit_field::<u8>("action", Self::VT_ACTION, false)?
-     .visit_field::<u32>("time_ms", Self::VT_TIME_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("reason", Self::VT_REASON, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("lease", Self::VT_LEASE, false)?
+            .visit_field::<u64>("first", Self::VT_FIRST, false)?
+            .visit_field::<u32>("count", Self::VT_COUNT, false)?
+            .visit_field::<u8>("action", Self::VT_ACTION, false)?
+            .visit_field::<u32>("time_ms", Self::VT_TIME_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("reason", Self::VT_REASON, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueAckArgs<'a> {
     pub lease: u64,
     pub first: u64,
@@ -346,292 +377,320 @@ pub struct QueueAckArgs<'a> {
     pub time_ms: u32,
     pub reason: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for QueueAckArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueAckArgs {
-      lease: 0,
-      first: 0,
-      count: 0,
-      action: 0,
-      time_ms: 0,
-      reason: None,
+    #[inline]
+    fn default() -> Self {
+        QueueAckArgs {
+            lease: 0,
+            first: 0,
+            count: 0,
+            action: 0,
+            time_ms: 0,
+            reason: None,
+        }
     }
-  }
 }
 
 pub struct QueueAckBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueAckBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_lease(&mut self, lease: u64) {
-    self.fbb_.push_slot::<u64>(QueueAck::VT_LEASE, lease, 0);
-  }
-  #[inline]
-  pub fn add_first(&mut self, first: u64) {
-    self.fbb_.push_slot::<u64>(QueueAck::VT_FIRST, first, 0);
-  }
-  #[inline]
-  pub fn add_count(&mut self, count: u32) {
-    self.fbb_.push_slot::<u32>(QueueAck::VT_COUNT, count, 0);
-  }
-  #[inline]
-  pub fn add_action(&mut self, action: u8) {
-    self.fbb_.push_slot::<u8>(QueueAck::VT_ACTION, action, 0);
-  }
-  #[inline]
-  pub fn add_time_ms(&mut self, time_ms: u32) {
-    self.fbb_.push_slot::<u32>(QueueAck::VT_TIME_MS, time_ms, 0);
-  }
-  #[inline]
-  pub fn add_reason(&mut self, reason: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueAck::VT_REASON, reason);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueAckBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueAckBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_lease(&mut self, lease: u64) {
+        self.fbb_.push_slot::<u64>(QueueAck::VT_LEASE, lease, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueAck<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_first(&mut self, first: u64) {
+        self.fbb_.push_slot::<u64>(QueueAck::VT_FIRST, first, 0);
+    }
+
+    #[inline]
+    pub fn add_count(&mut self, count: u32) {
+        self.fbb_.push_slot::<u32>(QueueAck::VT_COUNT, count, 0);
+    }
+
+    #[inline]
+    pub fn add_action(&mut self, action: u8) {
+        self.fbb_.push_slot::<u8>(QueueAck::VT_ACTION, action, 0);
+    }
+
+    #[inline]
+    pub fn add_time_ms(&mut self, time_ms: u32) {
+        self.fbb_.push_slot::<u32>(QueueAck::VT_TIME_MS, time_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_reason(&mut self, reason: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueAck::VT_REASON, reason);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueAckBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueAckBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueAck<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueAck<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueAck");
-      ds.field("lease", &self.lease());
-      ds.field("first", &self.first());
-      ds.field("count", &self.count());
-      ds.field("action", &self.action());
-      ds.field("time_ms", &self.time_ms());
-      ds.field("reason", &self.reason());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueAck");
+        ds.field("lease", &self.lease());
+        ds.field("first", &self.first());
+        ds.field("count", &self.count());
+        ds.field("action", &self.action());
+        ds.field("time_ms", &self.time_ms());
+        ds.field("reason", &self.reason());
+        ds.finish()
+    }
 }
-pub enum QueueHeaderOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueHeaderOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueHeader<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueHeader<'a> {
-  type Inner = QueueHeader<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueHeader<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueHeader<'a> {
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_VALUE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_VALUE: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueHeader { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueHeaderArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueHeader<'bldr>> {
-    let mut builder = QueueHeaderBuilder::new(_fbb);
-    if let Some(x) = args.value { builder.add_value(x); }
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueHeader { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueHeaderArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueHeader<'bldr>> {
+        let mut builder = QueueHeaderBuilder::new(_fbb);
+        if let Some(x) = args.value { builder.add_value(x); }
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueHeader::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn value(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(QueueHeader::VT_VALUE, None)}
-  }
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueHeader::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn value(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(QueueHeader::VT_VALUE, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueHeader<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("value", Self::VT_VALUE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("value", Self::VT_VALUE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueHeaderArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub value: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
+
 impl<'a> Default for QueueHeaderArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueHeaderArgs {
-      name: None,
-      value: None,
+    #[inline]
+    fn default() -> Self {
+        QueueHeaderArgs {
+            name: None,
+            value: None,
+        }
     }
-  }
 }
 
 pub struct QueueHeaderBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueHeaderBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueHeader::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_value(&mut self, value: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueHeader::VT_VALUE, value);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueHeaderBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueHeaderBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueHeader::VT_NAME, name);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueHeader<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_value(&mut self, value: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueHeader::VT_VALUE, value);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueHeaderBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueHeaderBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueHeader<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueHeader<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueHeader");
-      ds.field("name", &self.name());
-      ds.field("value", &self.value());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueHeader");
+        ds.field("name", &self.name());
+        ds.field("value", &self.value());
+        ds.finish()
+    }
 }
-pub enum QueueRecordOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueRecordOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueRecord<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueRecord<'a> {
-  type Inner = QueueRecord<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueRecord<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueRecord<'a> {
-  pub const VT_OFFSET: ::flatbuffers::VOffsetT = 4;
-  pub const VT_DELIVERIES: ::flatbuffers::VOffsetT = 6;
-  pub const VT_TIMESTAMP_MS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_KEY: ::flatbuffers::VOffsetT = 10;
-  pub const VT_VALUE: ::flatbuffers::VOffsetT = 12;
-  pub const VT_HEADERS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_OFFSET: ::flatbuffers::VOffsetT = 4;
+    pub const VT_DELIVERIES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_TIMESTAMP_MS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_KEY: ::flatbuffers::VOffsetT = 10;
+    pub const VT_VALUE: ::flatbuffers::VOffsetT = 12;
+    pub const VT_HEADERS: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueRecord { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueRecordArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueRecord<'bldr>> {
-    let mut builder = QueueRecordBuilder::new(_fbb);
-    builder.add_timestamp_ms(args.timestamp_ms);
-    builder.add_offset(args.offset);
-    if let Some(x) = args.headers { builder.add_headers(x); }
-    if let Some(x) = args.value { builder.add_value(x); }
-    if let Some(x) = args.key { builder.add_key(x); }
-    builder.add_deliveries(args.deliveries);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueRecord { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueRecordArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueRecord<'bldr>> {
+        let mut builder = QueueRecordBuilder::new(_fbb);
+        builder.add_timestamp_ms(args.timestamp_ms);
+        builder.add_offset(args.offset);
+        if let Some(x) = args.headers { builder.add_headers(x); }
+        if let Some(x) = args.value { builder.add_value(x); }
+        if let Some(x) = args.key { builder.add_key(x); }
+        builder.add_deliveries(args.deliveries);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn offset(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueRecord::VT_OFFSET, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn deliveries(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueRecord::VT_DELIVERIES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn timestamp_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(QueueRecord::VT_TIMESTAMP_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn key(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(QueueRecord::VT_KEY, None)}
-  }
-  #[inline]
-  pub fn value(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(QueueRecord::VT_VALUE, None)}
-  }
-  #[inline]
-  pub fn headers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueHeader<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueHeader>>>>(QueueRecord::VT_HEADERS, None)}
-  }
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueRecord::VT_OFFSET, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn deliveries(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueRecord::VT_DELIVERIES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn timestamp_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(QueueRecord::VT_TIMESTAMP_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn key(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(QueueRecord::VT_KEY, None)}
+    }
+
+    #[inline]
+    pub fn value(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(QueueRecord::VT_VALUE, None)}
+    }
+
+    #[inline]
+    pub fn headers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueHeader<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueHeader>>>>(QueueRecord::VT_HEADERS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueRecord<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
-     .visit_field::<u32>("deliveries", Self::VT_DELIVERIES, false)?
-     .visit_field::<i64>("timestamp_ms", Self::VT_TIMESTAMP_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("value", Self::VT_VALUE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueHeader>>>>("headers", Self::VT_HEADERS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
+            .visit_field::<u32>("deliveries", Self::VT_DELIVERIES, false)?
+            .visit_field::<i64>("timestamp_ms", Self::VT_TIMESTAMP_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("key", Self::VT_KEY, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("value", Self::VT_VALUE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueHeader>>>>("headers", Self::VT_HEADERS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueRecordArgs<'a> {
     pub offset: u64,
     pub deliveries: u32,
@@ -640,169 +699,186 @@ pub struct QueueRecordArgs<'a> {
     pub value: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub headers: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueHeader<'a>>>>>,
 }
+
 impl<'a> Default for QueueRecordArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueRecordArgs {
-      offset: 0,
-      deliveries: 0,
-      timestamp_ms: 0,
-      key: None,
-      value: None,
-      headers: None,
+    #[inline]
+    fn default() -> Self {
+        QueueRecordArgs {
+            offset: 0,
+            deliveries: 0,
+            timestamp_ms: 0,
+            key: None,
+            value: None,
+            headers: None,
+        }
     }
-  }
 }
 
 pub struct QueueRecordBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueRecordBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_offset(&mut self, offset: u64) {
-    self.fbb_.push_slot::<u64>(QueueRecord::VT_OFFSET, offset, 0);
-  }
-  #[inline]
-  pub fn add_deliveries(&mut self, deliveries: u32) {
-    self.fbb_.push_slot::<u32>(QueueRecord::VT_DELIVERIES, deliveries, 0);
-  }
-  #[inline]
-  pub fn add_timestamp_ms(&mut self, timestamp_ms: i64) {
-    self.fbb_.push_slot::<i64>(QueueRecord::VT_TIMESTAMP_MS, timestamp_ms, 0);
-  }
-  #[inline]
-  pub fn add_key(&mut self, key: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueRecord::VT_KEY, key);
-  }
-  #[inline]
-  pub fn add_value(&mut self, value: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueRecord::VT_VALUE, value);
-  }
-  #[inline]
-  pub fn add_headers(&mut self, headers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueueHeader<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueRecord::VT_HEADERS, headers);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueRecordBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueRecordBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_offset(&mut self, offset: u64) {
+        self.fbb_.push_slot::<u64>(QueueRecord::VT_OFFSET, offset, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueRecord<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_deliveries(&mut self, deliveries: u32) {
+        self.fbb_.push_slot::<u32>(QueueRecord::VT_DELIVERIES, deliveries, 0);
+    }
+
+    #[inline]
+    pub fn add_timestamp_ms(&mut self, timestamp_ms: i64) {
+        self.fbb_.push_slot::<i64>(QueueRecord::VT_TIMESTAMP_MS, timestamp_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_key(&mut self, key: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueRecord::VT_KEY, key);
+    }
+
+    #[inline]
+    pub fn add_value(&mut self, value: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueRecord::VT_VALUE, value);
+    }
+
+    #[inline]
+    pub fn add_headers(&mut self, headers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueueHeader<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueRecord::VT_HEADERS, headers);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueRecordBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueRecordBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueRecord<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueRecord<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueRecord");
-      ds.field("offset", &self.offset());
-      ds.field("deliveries", &self.deliveries());
-      ds.field("timestamp_ms", &self.timestamp_ms());
-      ds.field("key", &self.key());
-      ds.field("value", &self.value());
-      ds.field("headers", &self.headers());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueRecord");
+        ds.field("offset", &self.offset());
+        ds.field("deliveries", &self.deliveries());
+        ds.field("timestamp_ms", &self.timestamp_ms());
+        ds.field("key", &self.key());
+        ds.field("value", &self.value());
+        ds.field("headers", &self.headers());
+        ds.finish()
+    }
 }
-pub enum QueuePendingOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueuePendingOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueuePending<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueuePending<'a> {
-  type Inner = QueuePending<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueuePending<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueuePending<'a> {
-  pub const VT_OFFSET: ::flatbuffers::VOffsetT = 4;
-  pub const VT_DELIVERIES: ::flatbuffers::VOffsetT = 6;
-  pub const VT_STATE: ::flatbuffers::VOffsetT = 8;
-  pub const VT_WORKER: ::flatbuffers::VOffsetT = 10;
-  pub const VT_WAIT_MS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_OFFSET: ::flatbuffers::VOffsetT = 4;
+    pub const VT_DELIVERIES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_STATE: ::flatbuffers::VOffsetT = 8;
+    pub const VT_WORKER: ::flatbuffers::VOffsetT = 10;
+    pub const VT_WAIT_MS: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueuePending { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueuePendingArgs
-  ) -> ::flatbuffers::WIPOffset<QueuePending<'bldr>> {
-    let mut builder = QueuePendingBuilder::new(_fbb);
-    builder.add_wait_ms(args.wait_ms);
-    builder.add_worker(args.worker);
-    builder.add_offset(args.offset);
-    builder.add_deliveries(args.deliveries);
-    builder.add_state(args.state);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueuePending { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueuePendingArgs
+    ) -> ::flatbuffers::WIPOffset<QueuePending<'bldr>> {
+        let mut builder = QueuePendingBuilder::new(_fbb);
+        builder.add_wait_ms(args.wait_ms);
+        builder.add_worker(args.worker);
+        builder.add_offset(args.offset);
+        builder.add_deliveries(args.deliveries);
+        builder.add_state(args.state);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn offset(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueuePending::VT_OFFSET, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn deliveries(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueuePending::VT_DELIVERIES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn state(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(QueuePending::VT_STATE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn worker(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueuePending::VT_WORKER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn wait_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueuePending::VT_WAIT_MS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueuePending::VT_OFFSET, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn deliveries(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueuePending::VT_DELIVERIES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn state(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(QueuePending::VT_STATE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn worker(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueuePending::VT_WORKER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn wait_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueuePending::VT_WAIT_MS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueuePending<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
-     .visit_field::<u32>("deliveries", Self::VT_DELIVERIES, false)?
-     .visit_field::<u8>("state", Self::VT_STATE, false)?
-     .visit_field::<u64>("worker", Self::VT_WORKER, false)?
-     .visit_field::<u64>("wait_ms", Self::VT_WAIT_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
+            .visit_field::<u32>("deliveries", Self::VT_DELIVERIES, false)?
+            .visit_field::<u8>("state", Self::VT_STATE, false)?
+            .visit_field::<u64>("worker", Self::VT_WORKER, false)?
+            .visit_field::<u64>("wait_ms", Self::VT_WAIT_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueuePendingArgs {
     pub offset: u64,
     pub deliveries: u32,
@@ -810,293 +886,322 @@ pub struct QueuePendingArgs {
     pub worker: u64,
     pub wait_ms: u64,
 }
+
 impl<'a> Default for QueuePendingArgs {
-  #[inline]
-  fn default() -> Self {
-    QueuePendingArgs {
-      offset: 0,
-      deliveries: 0,
-      state: 0,
-      worker: 0,
-      wait_ms: 0,
+    #[inline]
+    fn default() -> Self {
+        QueuePendingArgs {
+            offset: 0,
+            deliveries: 0,
+            state: 0,
+            worker: 0,
+            wait_ms: 0,
+        }
     }
-  }
 }
 
 pub struct QueuePendingBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueuePendingBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_offset(&mut self, offset: u64) {
-    self.fbb_.push_slot::<u64>(QueuePending::VT_OFFSET, offset, 0);
-  }
-  #[inline]
-  pub fn add_deliveries(&mut self, deliveries: u32) {
-    self.fbb_.push_slot::<u32>(QueuePending::VT_DELIVERIES, deliveries, 0);
-  }
-  #[inline]
-  pub fn add_state(&mut self, state: u8) {
-    self.fbb_.push_slot::<u8>(QueuePending::VT_STATE, state, 0);
-  }
-  #[inline]
-  pub fn add_worker(&mut self, worker: u64) {
-    self.fbb_.push_slot::<u64>(QueuePending::VT_WORKER, worker, 0);
-  }
-  #[inline]
-  pub fn add_wait_ms(&mut self, wait_ms: u64) {
-    self.fbb_.push_slot::<u64>(QueuePending::VT_WAIT_MS, wait_ms, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueuePendingBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueuePendingBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_offset(&mut self, offset: u64) {
+        self.fbb_.push_slot::<u64>(QueuePending::VT_OFFSET, offset, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueuePending<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_deliveries(&mut self, deliveries: u32) {
+        self.fbb_.push_slot::<u32>(QueuePending::VT_DELIVERIES, deliveries, 0);
+    }
+
+    #[inline]
+    pub fn add_state(&mut self, state: u8) {
+        self.fbb_.push_slot::<u8>(QueuePending::VT_STATE, state, 0);
+    }
+
+    #[inline]
+    pub fn add_worker(&mut self, worker: u64) {
+        self.fbb_.push_slot::<u64>(QueuePending::VT_WORKER, worker, 0);
+    }
+
+    #[inline]
+    pub fn add_wait_ms(&mut self, wait_ms: u64) {
+        self.fbb_.push_slot::<u64>(QueuePending::VT_WAIT_MS, wait_ms, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueuePendingBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueuePendingBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueuePending<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueuePending<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueuePending");
-      ds.field("offset", &self.offset());
-      ds.field("deliveries", &self.deliveries());
-      ds.field("state", &self.state());
-      ds.field("worker", &self.worker());
-      ds.field("wait_ms", &self.wait_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueuePending");
+        ds.field("offset", &self.offset());
+        ds.field("deliveries", &self.deliveries());
+        ds.field("state", &self.state());
+        ds.field("worker", &self.worker());
+        ds.field("wait_ms", &self.wait_ms());
+        ds.finish()
+    }
 }
-pub enum QueueStatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueStatusOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueStatus<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueStatus<'a> {
-  type Inner = QueueStatus<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueStatus<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueStatus<'a> {
-  pub const VT_QUEUE: ::flatbuffers::VOffsetT = 4;
-  pub const VT_SETTINGS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_WAITING: ::flatbuffers::VOffsetT = 8;
-  pub const VT_LEASED: ::flatbuffers::VOffsetT = 10;
-  pub const VT_RETRYING: ::flatbuffers::VOffsetT = 12;
-  pub const VT_REJECTING: ::flatbuffers::VOffsetT = 14;
-  pub const VT_ACCEPTED: ::flatbuffers::VOffsetT = 16;
-  pub const VT_REJECTED: ::flatbuffers::VOffsetT = 18;
-  pub const VT_EXPIRED: ::flatbuffers::VOffsetT = 20;
-  pub const VT_UNREADABLE: ::flatbuffers::VOffsetT = 22;
-  pub const VT_OLDEST: ::flatbuffers::VOffsetT = 24;
-  pub const VT_CANCELED: ::flatbuffers::VOffsetT = 26;
-  pub const VT_DELAYED: ::flatbuffers::VOffsetT = 28;
-  pub const VT_UNCOUNTED: ::flatbuffers::VOffsetT = 30;
-  pub const VT_OVERDUE_MS: ::flatbuffers::VOffsetT = 32;
-  pub const VT_IS_OUT_OF_MEMORY: ::flatbuffers::VOffsetT = 34;
-  pub const VT_FIRST_UNFINISHED: ::flatbuffers::VOffsetT = 36;
-  pub const VT_OWN_SETTINGS: ::flatbuffers::VOffsetT = 38;
+    pub const VT_QUEUE: ::flatbuffers::VOffsetT = 4;
+    pub const VT_SETTINGS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_WAITING: ::flatbuffers::VOffsetT = 8;
+    pub const VT_LEASED: ::flatbuffers::VOffsetT = 10;
+    pub const VT_RETRYING: ::flatbuffers::VOffsetT = 12;
+    pub const VT_REJECTING: ::flatbuffers::VOffsetT = 14;
+    pub const VT_ACCEPTED: ::flatbuffers::VOffsetT = 16;
+    pub const VT_REJECTED: ::flatbuffers::VOffsetT = 18;
+    pub const VT_EXPIRED: ::flatbuffers::VOffsetT = 20;
+    pub const VT_UNREADABLE: ::flatbuffers::VOffsetT = 22;
+    pub const VT_OLDEST: ::flatbuffers::VOffsetT = 24;
+    pub const VT_CANCELED: ::flatbuffers::VOffsetT = 26;
+    pub const VT_DELAYED: ::flatbuffers::VOffsetT = 28;
+    pub const VT_UNCOUNTED: ::flatbuffers::VOffsetT = 30;
+    pub const VT_OVERDUE_MS: ::flatbuffers::VOffsetT = 32;
+    pub const VT_IS_OUT_OF_MEMORY: ::flatbuffers::VOffsetT = 34;
+    pub const VT_FIRST_UNFINISHED: ::flatbuffers::VOffsetT = 36;
+    pub const VT_OWN_SETTINGS: ::flatbuffers::VOffsetT = 38;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueStatus { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueStatusArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueStatus<'bldr>> {
-    let mut builder = QueueStatusBuilder::new(_fbb);
-    builder.add_first_unfinished(args.first_unfinished);
-    builder.add_overdue_ms(args.overdue_ms);
-    builder.add_uncounted(args.uncounted);
-    builder.add_delayed(args.delayed);
-    builder.add_canceled(args.canceled);
-    builder.add_unreadable(args.unreadable);
-    builder.add_expired(args.expired);
-    builder.add_rejected(args.rejected);
-    builder.add_accepted(args.accepted);
-    builder.add_rejecting(args.rejecting);
-    builder.add_retrying(args.retrying);
-    builder.add_leased(args.leased);
-    builder.add_waiting(args.waiting);
-    if let Some(x) = args.own_settings { builder.add_own_settings(x); }
-    if let Some(x) = args.oldest { builder.add_oldest(x); }
-    if let Some(x) = args.settings { builder.add_settings(x); }
-    if let Some(x) = args.queue { builder.add_queue(x); }
-    builder.add_is_out_of_memory(args.is_out_of_memory);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueStatus { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueStatusArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueStatus<'bldr>> {
+        let mut builder = QueueStatusBuilder::new(_fbb);
+        builder.add_first_unfinished(args.first_unfinished);
+        builder.add_overdue_ms(args.overdue_ms);
+        builder.add_uncounted(args.uncounted);
+        builder.add_delayed(args.delayed);
+        builder.add_canceled(args.canceled);
+        builder.add_unreadable(args.unreadable);
+        builder.add_expired(args.expired);
+        builder.add_rejected(args.rejected);
+        builder.add_accepted(args.accepted);
+        builder.add_rejecting(args.rejecting);
+        builder.add_retrying(args.retrying);
+        builder.add_leased(args.leased);
+        builder.add_waiting(args.waiting);
+        if let Some(x) = args.own_settings { builder.add_own_settings(x); }
+        if let Some(x) = args.oldest { builder.add_oldest(x); }
+        if let Some(x) = args.settings { builder.add_settings(x); }
+        if let Some(x) = args.queue { builder.add_queue(x); }
+        builder.add_is_out_of_memory(args.is_out_of_memory);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn queue(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueStatus::VT_QUEUE, None)}
-  }
-  #[inline]
-  pub fn settings(&self) -> Option<QueueSettings<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<QueueSettings>>(QueueStatus::VT_SETTINGS, None)}
-  }
-  #[inline]
-  pub fn waiting(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_WAITING, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn leased(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_LEASED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn retrying(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_RETRYING, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn rejecting(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_REJECTING, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn accepted(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_ACCEPTED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn rejected(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_REJECTED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn expired(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_EXPIRED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn unreadable(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_UNREADABLE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn oldest(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueuePending<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueuePending>>>>(QueueStatus::VT_OLDEST, None)}
-  }
-  #[inline]
-  pub fn canceled(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_CANCELED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn delayed(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_DELAYED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn uncounted(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_UNCOUNTED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn overdue_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_OVERDUE_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn is_out_of_memory(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueStatus::VT_IS_OUT_OF_MEMORY, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn first_unfinished(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueStatus::VT_FIRST_UNFINISHED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn own_settings(&self) -> Option<QueueSettings<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<QueueSettings>>(QueueStatus::VT_OWN_SETTINGS, None)}
-  }
+    #[inline]
+    pub fn queue(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueStatus::VT_QUEUE, None)}
+    }
+
+    #[inline]
+    pub fn settings(&self) -> Option<QueueSettings<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<QueueSettings>>(QueueStatus::VT_SETTINGS, None)}
+    }
+
+    #[inline]
+    pub fn waiting(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_WAITING, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn leased(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_LEASED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn retrying(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_RETRYING, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn rejecting(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_REJECTING, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn accepted(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_ACCEPTED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn rejected(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_REJECTED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn expired(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_EXPIRED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn unreadable(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_UNREADABLE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn oldest(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueuePending<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueuePending>>>>(QueueStatus::VT_OLDEST, None)}
+    }
+
+    #[inline]
+    pub fn canceled(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_CANCELED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn delayed(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_DELAYED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn uncounted(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_UNCOUNTED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn overdue_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_OVERDUE_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn is_out_of_memory(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueStatus::VT_IS_OUT_OF_MEMORY, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn first_unfinished(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueStatus::VT_FIRST_UNFINISHED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn own_settings(&self) -> Option<QueueSettings<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<QueueSettings>>(QueueStatus::VT_OWN_SETTINGS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueStatus<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<QueueSettings>>("settings", Self::VT_SETTINGS, false)?
-     .visit_field::<u64>("waiting", Self::VT_WAITING, false)?
-     .visit_field::<u64>("leased", Self::VT_LEASED, false)?
-     .visit_field::<u64>("retrying", Self::VT_RETRYING, false)?
-     .visit_field::<u64>("rejecting", Self::VT_REJECTING, false)?
-     .visit_field::<u64>("accepted", Self::VT_ACCEPTED, false)?
-     .visit_field::<u64>("rejected", Self::VT_REJECTED, false)?
-     .visit_field::<u64>("expired", Self::VT_EXPIRED, false)?
-     .visit_field::<u64>("unreadable", Self::VT_UNREADABLE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueuePending>>>>("oldest", Self::VT_OLDEST, false)?
-     .visit_field::<u64>("canceled", Self::VT_CANCELED, false)?
-     .visit_field::<u64>("delayed", Self::VT_DELAYED, false)?
-     .visit_field::<u64>("uncounted", Self::VT_UNCOUNTED, false)?
-     .visit_field::<u64>("overdue_ms", Self::VT_OVERDUE_MS, false)?
-     .visit_field::<bool>("is_out_of_memory", Self::VT_IS_OUT_OF_MEMORY, false)?
-     .visit_field::<u64>("first_unfinished", Self::VT_FIRST_UNFINISHED, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<QueueSettings>>("own_settings", Self::VT_OWN_SETTINGS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<QueueSettings>>("settings", Self::VT_SETTINGS, false)?
+            .visit_field::<u64>("waiting", Self::VT_WAITING, false)?
+            .visit_field::<u64>("leased", Self::VT_LEASED, false)?
+            .visit_field::<u64>("retrying", Self::VT_RETRYING, false)?
+            .visit_field::<u64>("rejecting", Self::VT_REJECTING, false)?
+            .visit_field::<u64>("accepted", Self::VT_ACCEPTED, false)?
+            .visit_field::<u64>("rejected", Self::VT_REJECTED, false)?
+            .visit_field::<u64>("expired", Self::VT_EXPIRED, false)?
+            .visit_field::<u64>("unreadable", Self::VT_UNREADABLE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueuePending>>>>("oldest", Self::VT_OLDEST, false)?
+            .visit_field::<u64>("canceled", Self::VT_CANCELED, false)?
+            .visit_field::<u64>("delayed", Self::VT_DELAYED, false)?
+            .visit_field::<u64>("uncounted", Self::VT_UNCOUNTED, false)?
+            .visit_field::<u64>("overdue_ms", Self::VT_OVERDUE_MS, false)?
+            .visit_field::<bool>("is_out_of_memory", Self::VT_IS_OUT_OF_MEMORY, false)?
+            .visit_field::<u64>("first_unfinished", Self::VT_FIRST_UNFINISHED, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<QueueSettings>>("own_settings", Self::VT_OWN_SETTINGS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueStatusArgs<'a> {
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub settings: Option<::flatbuffers::WIPOffset<QueueSettings<'a>>>,
@@ -1117,311 +1222,347 @@ pub struct QueueStatusArgs<'a> {
     pub first_unfinished: u64,
     pub own_settings: Option<::flatbuffers::WIPOffset<QueueSettings<'a>>>,
 }
+
 impl<'a> Default for QueueStatusArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueStatusArgs {
-      queue: None,
-      settings: None,
-      waiting: 0,
-      leased: 0,
-      retrying: 0,
-      rejecting: 0,
-      accepted: 0,
-      rejected: 0,
-      expired: 0,
-      unreadable: 0,
-      oldest: None,
-      canceled: 0,
-      delayed: 0,
-      uncounted: 0,
-      overdue_ms: 0,
-      is_out_of_memory: false,
-      first_unfinished: 0,
-      own_settings: None,
+    #[inline]
+    fn default() -> Self {
+        QueueStatusArgs {
+            queue: None,
+            settings: None,
+            waiting: 0,
+            leased: 0,
+            retrying: 0,
+            rejecting: 0,
+            accepted: 0,
+            rejected: 0,
+            expired: 0,
+            unreadable: 0,
+            oldest: None,
+            canceled: 0,
+            delayed: 0,
+            uncounted: 0,
+            overdue_ms: 0,
+            is_out_of_memory: false,
+            first_unfinished: 0,
+            own_settings: None,
+        }
     }
-  }
 }
 
 pub struct QueueStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueStatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueStatus::VT_QUEUE, queue);
-  }
-  #[inline]
-  pub fn add_settings(&mut self, settings: ::flatbuffers::WIPOffset<QueueSettings<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<QueueSettings>>(QueueStatus::VT_SETTINGS, settings);
-  }
-  #[inline]
-  pub fn add_waiting(&mut self, waiting: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_WAITING, waiting, 0);
-  }
-  #[inline]
-  pub fn add_leased(&mut self, leased: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_LEASED, leased, 0);
-  }
-  #[inline]
-  pub fn add_retrying(&mut self, retrying: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_RETRYING, retrying, 0);
-  }
-  #[inline]
-  pub fn add_rejecting(&mut self, rejecting: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_REJECTING, rejecting, 0);
-  }
-  #[inline]
-  pub fn add_accepted(&mut self, accepted: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_ACCEPTED, accepted, 0);
-  }
-  #[inline]
-  pub fn add_rejected(&mut self, rejected: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_REJECTED, rejected, 0);
-  }
-  #[inline]
-  pub fn add_expired(&mut self, expired: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_EXPIRED, expired, 0);
-  }
-  #[inline]
-  pub fn add_unreadable(&mut self, unreadable: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_UNREADABLE, unreadable, 0);
-  }
-  #[inline]
-  pub fn add_oldest(&mut self, oldest: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueuePending<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueStatus::VT_OLDEST, oldest);
-  }
-  #[inline]
-  pub fn add_canceled(&mut self, canceled: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_CANCELED, canceled, 0);
-  }
-  #[inline]
-  pub fn add_delayed(&mut self, delayed: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_DELAYED, delayed, 0);
-  }
-  #[inline]
-  pub fn add_uncounted(&mut self, uncounted: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_UNCOUNTED, uncounted, 0);
-  }
-  #[inline]
-  pub fn add_overdue_ms(&mut self, overdue_ms: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_OVERDUE_MS, overdue_ms, 0);
-  }
-  #[inline]
-  pub fn add_is_out_of_memory(&mut self, is_out_of_memory: bool) {
-    self.fbb_.push_slot::<bool>(QueueStatus::VT_IS_OUT_OF_MEMORY, is_out_of_memory, false);
-  }
-  #[inline]
-  pub fn add_first_unfinished(&mut self, first_unfinished: u64) {
-    self.fbb_.push_slot::<u64>(QueueStatus::VT_FIRST_UNFINISHED, first_unfinished, 0);
-  }
-  #[inline]
-  pub fn add_own_settings(&mut self, own_settings: ::flatbuffers::WIPOffset<QueueSettings<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<QueueSettings>>(QueueStatus::VT_OWN_SETTINGS, own_settings);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueStatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueStatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueStatus::VT_QUEUE, queue);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueStatus<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_settings(&mut self, settings: ::flatbuffers::WIPOffset<QueueSettings<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<QueueSettings>>(QueueStatus::VT_SETTINGS, settings);
+    }
+
+    #[inline]
+    pub fn add_waiting(&mut self, waiting: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_WAITING, waiting, 0);
+    }
+
+    #[inline]
+    pub fn add_leased(&mut self, leased: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_LEASED, leased, 0);
+    }
+
+    #[inline]
+    pub fn add_retrying(&mut self, retrying: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_RETRYING, retrying, 0);
+    }
+
+    #[inline]
+    pub fn add_rejecting(&mut self, rejecting: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_REJECTING, rejecting, 0);
+    }
+
+    #[inline]
+    pub fn add_accepted(&mut self, accepted: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_ACCEPTED, accepted, 0);
+    }
+
+    #[inline]
+    pub fn add_rejected(&mut self, rejected: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_REJECTED, rejected, 0);
+    }
+
+    #[inline]
+    pub fn add_expired(&mut self, expired: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_EXPIRED, expired, 0);
+    }
+
+    #[inline]
+    pub fn add_unreadable(&mut self, unreadable: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_UNREADABLE, unreadable, 0);
+    }
+
+    #[inline]
+    pub fn add_oldest(&mut self, oldest: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueuePending<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueStatus::VT_OLDEST, oldest);
+    }
+
+    #[inline]
+    pub fn add_canceled(&mut self, canceled: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_CANCELED, canceled, 0);
+    }
+
+    #[inline]
+    pub fn add_delayed(&mut self, delayed: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_DELAYED, delayed, 0);
+    }
+
+    #[inline]
+    pub fn add_uncounted(&mut self, uncounted: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_UNCOUNTED, uncounted, 0);
+    }
+
+    #[inline]
+    pub fn add_overdue_ms(&mut self, overdue_ms: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_OVERDUE_MS, overdue_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_is_out_of_memory(&mut self, is_out_of_memory: bool) {
+        self.fbb_.push_slot::<bool>(QueueStatus::VT_IS_OUT_OF_MEMORY, is_out_of_memory, false);
+    }
+
+    #[inline]
+    pub fn add_first_unfinished(&mut self, first_unfinished: u64) {
+        self.fbb_.push_slot::<u64>(QueueStatus::VT_FIRST_UNFINISHED, first_unfinished, 0);
+    }
+
+    #[inline]
+    pub fn add_own_settings(&mut self, own_settings: ::flatbuffers::WIPOffset<QueueSettings<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<QueueSettings>>(QueueStatus::VT_OWN_SETTINGS, own_settings);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueStatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueStatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueStatus<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueStatus<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueStatus");
-      ds.field("queue", &self.queue());
-      ds.field("settings", &self.settings());
-      ds.field("waiting", &self.waiting());
-      ds.field("leased", &self.leased());
-      ds.field("retrying", &self.retrying());
-      ds.field("rejecting", &self.rejecting());
-      ds.field("accepted", &self.accepted());
-      ds.field("rejected", &self.rejected());
-      ds.field("expired", &self.expired());
-      ds.field("unreadable", &self.unreadable());
-      ds.field("oldest", &self.oldest());
-      ds.field("canceled", &self.canceled());
-      ds.field("delayed", &self.delayed());
-      ds.field("uncounted", &self.uncounted());
-      ds.field("overdue_ms", &self.overdue_ms());
-      ds.field("is_out_of_memory", &self.is_out_of_memory());
-      ds.field("first_unfinished", &self.first_unfinished());
-      ds.field("own_settings", &self.own_settings());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueStatus");
+        ds.field("queue", &self.queue());
+        ds.field("settings", &self.settings());
+        ds.field("waiting", &self.waiting());
+        ds.field("leased", &self.leased());
+        ds.field("retrying", &self.retrying());
+        ds.field("rejecting", &self.rejecting());
+        ds.field("accepted", &self.accepted());
+        ds.field("rejected", &self.rejected());
+        ds.field("expired", &self.expired());
+        ds.field("unreadable", &self.unreadable());
+        ds.field("oldest", &self.oldest());
+        ds.field("canceled", &self.canceled());
+        ds.field("delayed", &self.delayed());
+        ds.field("uncounted", &self.uncounted());
+        ds.field("overdue_ms", &self.overdue_ms());
+        ds.field("is_out_of_memory", &self.is_out_of_memory());
+        ds.field("first_unfinished", &self.first_unfinished());
+        ds.field("own_settings", &self.own_settings());
+        ds.finish()
+    }
 }
-pub enum QueueFetchOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueFetchOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueFetch<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueFetch<'a> {
-  type Inner = QueueFetch<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueFetch<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueFetch<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ACKS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_RECORDS_MAX: ::flatbuffers::VOffsetT = 10;
-  pub const VT_PIPELINED: ::flatbuffers::VOffsetT = 12;
-  pub const VT_WORKER: ::flatbuffers::VOffsetT = 14;
-  pub const VT_NUMBER: ::flatbuffers::VOffsetT = 16;
-  pub const VT_LOST_START: ::flatbuffers::VOffsetT = 18;
-  pub const VT_LOST_END: ::flatbuffers::VOffsetT = 20;
-  pub const VT_HOLDS_ISOLATED: ::flatbuffers::VOffsetT = 22;
-  pub const VT_LEAVES: ::flatbuffers::VOffsetT = 24;
-  pub const VT_BYTES_MAX: ::flatbuffers::VOffsetT = 26;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ACKS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_RECORDS_MAX: ::flatbuffers::VOffsetT = 10;
+    pub const VT_PIPELINED: ::flatbuffers::VOffsetT = 12;
+    pub const VT_WORKER: ::flatbuffers::VOffsetT = 14;
+    pub const VT_NUMBER: ::flatbuffers::VOffsetT = 16;
+    pub const VT_LOST_START: ::flatbuffers::VOffsetT = 18;
+    pub const VT_LOST_END: ::flatbuffers::VOffsetT = 20;
+    pub const VT_HOLDS_ISOLATED: ::flatbuffers::VOffsetT = 22;
+    pub const VT_LEAVES: ::flatbuffers::VOffsetT = 24;
+    pub const VT_BYTES_MAX: ::flatbuffers::VOffsetT = 26;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueFetch { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueFetchArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueFetch<'bldr>> {
-    let mut builder = QueueFetchBuilder::new(_fbb);
-    builder.add_lost_end(args.lost_end);
-    builder.add_lost_start(args.lost_start);
-    builder.add_number(args.number);
-    builder.add_worker(args.worker);
-    builder.add_bytes_max(args.bytes_max);
-    builder.add_records_max(args.records_max);
-    if let Some(x) = args.acks { builder.add_acks(x); }
-    if let Some(x) = args.queue { builder.add_queue(x); }
-    builder.add_partition(args.partition);
-    builder.add_leaves(args.leaves);
-    builder.add_holds_isolated(args.holds_isolated);
-    builder.add_pipelined(args.pipelined);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueFetch { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueFetchArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueFetch<'bldr>> {
+        let mut builder = QueueFetchBuilder::new(_fbb);
+        builder.add_lost_end(args.lost_end);
+        builder.add_lost_start(args.lost_start);
+        builder.add_number(args.number);
+        builder.add_worker(args.worker);
+        builder.add_bytes_max(args.bytes_max);
+        builder.add_records_max(args.records_max);
+        if let Some(x) = args.acks { builder.add_acks(x); }
+        if let Some(x) = args.queue { builder.add_queue(x); }
+        builder.add_partition(args.partition);
+        builder.add_leaves(args.leaves);
+        builder.add_holds_isolated(args.holds_isolated);
+        builder.add_pipelined(args.pipelined);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueFetch::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn queue(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueFetch::VT_QUEUE, None)}
-  }
-  #[inline]
-  pub fn acks(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueAck<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueAck>>>>(QueueFetch::VT_ACKS, None)}
-  }
-  #[inline]
-  pub fn records_max(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueFetch::VT_RECORDS_MAX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn pipelined(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueFetch::VT_PIPELINED, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn worker(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueFetch::VT_WORKER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn number(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueFetch::VT_NUMBER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lost_start(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueFetch::VT_LOST_START, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lost_end(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueFetch::VT_LOST_END, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn holds_isolated(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueFetch::VT_HOLDS_ISOLATED, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn leaves(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueFetch::VT_LEAVES, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes_max(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueFetch::VT_BYTES_MAX, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueFetch::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn queue(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueFetch::VT_QUEUE, None)}
+    }
+
+    #[inline]
+    pub fn acks(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueAck<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueAck>>>>(QueueFetch::VT_ACKS, None)}
+    }
+
+    #[inline]
+    pub fn records_max(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueFetch::VT_RECORDS_MAX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn pipelined(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueFetch::VT_PIPELINED, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn worker(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueFetch::VT_WORKER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn number(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueFetch::VT_NUMBER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lost_start(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueFetch::VT_LOST_START, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lost_end(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueFetch::VT_LOST_END, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn holds_isolated(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueFetch::VT_HOLDS_ISOLATED, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn leaves(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueFetch::VT_LEAVES, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes_max(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueFetch::VT_BYTES_MAX, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueFetch<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueAck>>>>("acks", Self::VT_ACKS, false)?
-     .visit_field::<u32>("records_max", Self::VT_RECORDS_MAX, false)?
-     .visit_field::<bool>("pipelined", Self::VT_PIPELINED, false)?
-     .visit_field::<u64>("worker", Self::VT_WORKER, false)?
-     .visit_field::<u64>("number", Self::VT_NUMBER, false)?
-     .visit_field::<u64>("lost_start", Self::VT_LOST_START, false)?
-     .visit_field::<u64>("lost_end", Self::VT_LOST_END, false)?
-     .visit_field::<bool>("holds_isolated", Self::VT_HOLDS_ISOLATED, false)?
-     .visit_field::<bool>("leaves", Self::VT_LEAVES, false)?
-     .visit_field::<u32>("bytes_max", Self::VT_BYTES_MAX, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueAck>>>>("acks", Self::VT_ACKS, false)?
+            .visit_field::<u32>("records_max", Self::VT_RECORDS_MAX, false)?
+            .visit_field::<bool>("pipelined", Self::VT_PIPELINED, false)?
+            .visit_field::<u64>("worker", Self::VT_WORKER, false)?
+            .visit_field::<u64>("number", Self::VT_NUMBER, false)?
+            .visit_field::<u64>("lost_start", Self::VT_LOST_START, false)?
+            .visit_field::<u64>("lost_end", Self::VT_LOST_END, false)?
+            .visit_field::<bool>("holds_isolated", Self::VT_HOLDS_ISOLATED, false)?
+            .visit_field::<bool>("leaves", Self::VT_LEAVES, false)?
+            .visit_field::<u32>("bytes_max", Self::VT_BYTES_MAX, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueFetchArgs<'a> {
     pub partition: u32,
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -1436,395 +1577,436 @@ pub struct QueueFetchArgs<'a> {
     pub leaves: bool,
     pub bytes_max: u32,
 }
+
 impl<'a> Default for QueueFetchArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueFetchArgs {
-      partition: 0,
-      queue: None,
-      acks: None,
-      records_max: 0,
-      pipelined: false,
-      worker: 0,
-      number: 0,
-      lost_start: 0,
-      lost_end: 0,
-      holds_isolated: false,
-      leaves: false,
-      bytes_max: 0,
+    #[inline]
+    fn default() -> Self {
+        QueueFetchArgs {
+            partition: 0,
+            queue: None,
+            acks: None,
+            records_max: 0,
+            pipelined: false,
+            worker: 0,
+            number: 0,
+            lost_start: 0,
+            lost_end: 0,
+            holds_isolated: false,
+            leaves: false,
+            bytes_max: 0,
+        }
     }
-  }
 }
 
 pub struct QueueFetchBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueFetchBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(QueueFetch::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetch::VT_QUEUE, queue);
-  }
-  #[inline]
-  pub fn add_acks(&mut self, acks: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueueAck<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetch::VT_ACKS, acks);
-  }
-  #[inline]
-  pub fn add_records_max(&mut self, records_max: u32) {
-    self.fbb_.push_slot::<u32>(QueueFetch::VT_RECORDS_MAX, records_max, 0);
-  }
-  #[inline]
-  pub fn add_pipelined(&mut self, pipelined: bool) {
-    self.fbb_.push_slot::<bool>(QueueFetch::VT_PIPELINED, pipelined, false);
-  }
-  #[inline]
-  pub fn add_worker(&mut self, worker: u64) {
-    self.fbb_.push_slot::<u64>(QueueFetch::VT_WORKER, worker, 0);
-  }
-  #[inline]
-  pub fn add_number(&mut self, number: u64) {
-    self.fbb_.push_slot::<u64>(QueueFetch::VT_NUMBER, number, 0);
-  }
-  #[inline]
-  pub fn add_lost_start(&mut self, lost_start: u64) {
-    self.fbb_.push_slot::<u64>(QueueFetch::VT_LOST_START, lost_start, 0);
-  }
-  #[inline]
-  pub fn add_lost_end(&mut self, lost_end: u64) {
-    self.fbb_.push_slot::<u64>(QueueFetch::VT_LOST_END, lost_end, 0);
-  }
-  #[inline]
-  pub fn add_holds_isolated(&mut self, holds_isolated: bool) {
-    self.fbb_.push_slot::<bool>(QueueFetch::VT_HOLDS_ISOLATED, holds_isolated, false);
-  }
-  #[inline]
-  pub fn add_leaves(&mut self, leaves: bool) {
-    self.fbb_.push_slot::<bool>(QueueFetch::VT_LEAVES, leaves, false);
-  }
-  #[inline]
-  pub fn add_bytes_max(&mut self, bytes_max: u32) {
-    self.fbb_.push_slot::<u32>(QueueFetch::VT_BYTES_MAX, bytes_max, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueFetchBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueFetchBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(QueueFetch::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueFetch<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetch::VT_QUEUE, queue);
+    }
+
+    #[inline]
+    pub fn add_acks(&mut self, acks: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueueAck<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetch::VT_ACKS, acks);
+    }
+
+    #[inline]
+    pub fn add_records_max(&mut self, records_max: u32) {
+        self.fbb_.push_slot::<u32>(QueueFetch::VT_RECORDS_MAX, records_max, 0);
+    }
+
+    #[inline]
+    pub fn add_pipelined(&mut self, pipelined: bool) {
+        self.fbb_.push_slot::<bool>(QueueFetch::VT_PIPELINED, pipelined, false);
+    }
+
+    #[inline]
+    pub fn add_worker(&mut self, worker: u64) {
+        self.fbb_.push_slot::<u64>(QueueFetch::VT_WORKER, worker, 0);
+    }
+
+    #[inline]
+    pub fn add_number(&mut self, number: u64) {
+        self.fbb_.push_slot::<u64>(QueueFetch::VT_NUMBER, number, 0);
+    }
+
+    #[inline]
+    pub fn add_lost_start(&mut self, lost_start: u64) {
+        self.fbb_.push_slot::<u64>(QueueFetch::VT_LOST_START, lost_start, 0);
+    }
+
+    #[inline]
+    pub fn add_lost_end(&mut self, lost_end: u64) {
+        self.fbb_.push_slot::<u64>(QueueFetch::VT_LOST_END, lost_end, 0);
+    }
+
+    #[inline]
+    pub fn add_holds_isolated(&mut self, holds_isolated: bool) {
+        self.fbb_.push_slot::<bool>(QueueFetch::VT_HOLDS_ISOLATED, holds_isolated, false);
+    }
+
+    #[inline]
+    pub fn add_leaves(&mut self, leaves: bool) {
+        self.fbb_.push_slot::<bool>(QueueFetch::VT_LEAVES, leaves, false);
+    }
+
+    #[inline]
+    pub fn add_bytes_max(&mut self, bytes_max: u32) {
+        self.fbb_.push_slot::<u32>(QueueFetch::VT_BYTES_MAX, bytes_max, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueFetchBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueFetchBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueFetch<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueFetch<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueFetch");
-      ds.field("partition", &self.partition());
-      ds.field("queue", &self.queue());
-      ds.field("acks", &self.acks());
-      ds.field("records_max", &self.records_max());
-      ds.field("pipelined", &self.pipelined());
-      ds.field("worker", &self.worker());
-      ds.field("number", &self.number());
-      ds.field("lost_start", &self.lost_start());
-      ds.field("lost_end", &self.lost_end());
-      ds.field("holds_isolated", &self.holds_isolated());
-      ds.field("leaves", &self.leaves());
-      ds.field("bytes_max", &self.bytes_max());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueFetch");
+        ds.field("partition", &self.partition());
+        ds.field("queue", &self.queue());
+        ds.field("acks", &self.acks());
+        ds.field("records_max", &self.records_max());
+        ds.field("pipelined", &self.pipelined());
+        ds.field("worker", &self.worker());
+        ds.field("number", &self.number());
+        ds.field("lost_start", &self.lost_start());
+        ds.field("lost_end", &self.lost_end());
+        ds.field("holds_isolated", &self.holds_isolated());
+        ds.field("leaves", &self.leaves());
+        ds.field("bytes_max", &self.bytes_max());
+        ds.finish()
+    }
 }
-pub enum QueueWatchOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueWatchOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueWatch<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueWatch<'a> {
-  type Inner = QueueWatch<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueWatch<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueWatch<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_WAIT_MS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_WAIT_MS: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueWatch { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueWatchArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueWatch<'bldr>> {
-    let mut builder = QueueWatchBuilder::new(_fbb);
-    builder.add_wait_ms(args.wait_ms);
-    if let Some(x) = args.queue { builder.add_queue(x); }
-    builder.add_partition(args.partition);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueWatch { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueWatchArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueWatch<'bldr>> {
+        let mut builder = QueueWatchBuilder::new(_fbb);
+        builder.add_wait_ms(args.wait_ms);
+        if let Some(x) = args.queue { builder.add_queue(x); }
+        builder.add_partition(args.partition);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueWatch::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn queue(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueWatch::VT_QUEUE, None)}
-  }
-  #[inline]
-  pub fn wait_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueWatch::VT_WAIT_MS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueWatch::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn queue(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueWatch::VT_QUEUE, None)}
+    }
+
+    #[inline]
+    pub fn wait_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueWatch::VT_WAIT_MS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueWatch<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
-     .visit_field::<u32>("wait_ms", Self::VT_WAIT_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+            .visit_field::<u32>("wait_ms", Self::VT_WAIT_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueWatchArgs<'a> {
     pub partition: u32,
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub wait_ms: u32,
 }
+
 impl<'a> Default for QueueWatchArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueWatchArgs {
-      partition: 0,
-      queue: None,
-      wait_ms: 0,
+    #[inline]
+    fn default() -> Self {
+        QueueWatchArgs {
+            partition: 0,
+            queue: None,
+            wait_ms: 0,
+        }
     }
-  }
 }
 
 pub struct QueueWatchBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueWatchBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(QueueWatch::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueWatch::VT_QUEUE, queue);
-  }
-  #[inline]
-  pub fn add_wait_ms(&mut self, wait_ms: u32) {
-    self.fbb_.push_slot::<u32>(QueueWatch::VT_WAIT_MS, wait_ms, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueWatchBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueWatchBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(QueueWatch::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueWatch<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueWatch::VT_QUEUE, queue);
+    }
+
+    #[inline]
+    pub fn add_wait_ms(&mut self, wait_ms: u32) {
+        self.fbb_.push_slot::<u32>(QueueWatch::VT_WAIT_MS, wait_ms, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueWatchBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueWatchBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueWatch<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueWatch<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueWatch");
-      ds.field("partition", &self.partition());
-      ds.field("queue", &self.queue());
-      ds.field("wait_ms", &self.wait_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueWatch");
+        ds.field("partition", &self.partition());
+        ds.field("queue", &self.queue());
+        ds.field("wait_ms", &self.wait_ms());
+        ds.finish()
+    }
 }
-pub enum QueueFetchReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueFetchReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueFetchReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueFetchReply<'a> {
-  type Inner = QueueFetchReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueFetchReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueFetchReply<'a> {
-  pub const VT_REFUSED: ::flatbuffers::VOffsetT = 4;
-  pub const VT_LEASE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LEASE_MS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_RECORDS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_MORE: ::flatbuffers::VOffsetT = 12;
-  pub const VT_JOURNAL_ID: ::flatbuffers::VOffsetT = 14;
-  pub const VT_COMMITTED_END: ::flatbuffers::VOffsetT = 16;
-  pub const VT_ACKS_END: ::flatbuffers::VOffsetT = 18;
-  pub const VT_CAUSES: ::flatbuffers::VOffsetT = 20;
-  pub const VT_WAITED_MS: ::flatbuffers::VOffsetT = 22;
-  pub const VT_IS_ISOLATED: ::flatbuffers::VOffsetT = 24;
+    pub const VT_REFUSED: ::flatbuffers::VOffsetT = 4;
+    pub const VT_LEASE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LEASE_MS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_RECORDS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_MORE: ::flatbuffers::VOffsetT = 12;
+    pub const VT_JOURNAL_ID: ::flatbuffers::VOffsetT = 14;
+    pub const VT_COMMITTED_END: ::flatbuffers::VOffsetT = 16;
+    pub const VT_ACKS_END: ::flatbuffers::VOffsetT = 18;
+    pub const VT_CAUSES: ::flatbuffers::VOffsetT = 20;
+    pub const VT_WAITED_MS: ::flatbuffers::VOffsetT = 22;
+    pub const VT_IS_ISOLATED: ::flatbuffers::VOffsetT = 24;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueFetchReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueFetchReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueFetchReply<'bldr>> {
-    let mut builder = QueueFetchReplyBuilder::new(_fbb);
-    builder.add_acks_end(args.acks_end);
-    builder.add_committed_end(args.committed_end);
-    builder.add_journal_id(args.journal_id);
-    builder.add_lease(args.lease);
-    builder.add_waited_ms(args.waited_ms);
-    if let Some(x) = args.causes { builder.add_causes(x); }
-    if let Some(x) = args.records { builder.add_records(x); }
-    builder.add_lease_ms(args.lease_ms);
-    if let Some(x) = args.refused { builder.add_refused(x); }
-    builder.add_is_isolated(args.is_isolated);
-    builder.add_more(args.more);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueFetchReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueFetchReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueFetchReply<'bldr>> {
+        let mut builder = QueueFetchReplyBuilder::new(_fbb);
+        builder.add_acks_end(args.acks_end);
+        builder.add_committed_end(args.committed_end);
+        builder.add_journal_id(args.journal_id);
+        builder.add_lease(args.lease);
+        builder.add_waited_ms(args.waited_ms);
+        if let Some(x) = args.causes { builder.add_causes(x); }
+        if let Some(x) = args.records { builder.add_records(x); }
+        builder.add_lease_ms(args.lease_ms);
+        if let Some(x) = args.refused { builder.add_refused(x); }
+        builder.add_is_isolated(args.is_isolated);
+        builder.add_more(args.more);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn refused(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(QueueFetchReply::VT_REFUSED, None)}
-  }
-  #[inline]
-  pub fn lease(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueFetchReply::VT_LEASE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lease_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueFetchReply::VT_LEASE_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn records(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueRecord<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueRecord>>>>(QueueFetchReply::VT_RECORDS, None)}
-  }
-  #[inline]
-  pub fn more(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueFetchReply::VT_MORE, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn journal_id(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueFetchReply::VT_JOURNAL_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn committed_end(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueFetchReply::VT_COMMITTED_END, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn acks_end(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueFetchReply::VT_ACKS_END, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn causes(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(QueueFetchReply::VT_CAUSES, None)}
-  }
-  #[inline]
-  pub fn waited_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueFetchReply::VT_WAITED_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn is_isolated(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueFetchReply::VT_IS_ISOLATED, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn refused(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(QueueFetchReply::VT_REFUSED, None)}
+    }
+
+    #[inline]
+    pub fn lease(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueFetchReply::VT_LEASE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lease_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueFetchReply::VT_LEASE_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn records(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueRecord<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueRecord>>>>(QueueFetchReply::VT_RECORDS, None)}
+    }
+
+    #[inline]
+    pub fn more(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueFetchReply::VT_MORE, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn journal_id(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueFetchReply::VT_JOURNAL_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn committed_end(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueFetchReply::VT_COMMITTED_END, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn acks_end(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueFetchReply::VT_ACKS_END, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn causes(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(QueueFetchReply::VT_CAUSES, None)}
+    }
+
+    #[inline]
+    pub fn waited_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueFetchReply::VT_WAITED_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn is_isolated(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueFetchReply::VT_IS_ISOLATED, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueFetchReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("refused", Self::VT_REFUSED, false)?
-     .visit_field::<u64>("lease", Self::VT_LEASE, false)?
-     .visit_field::<u32>("lease_ms", Self::VT_LEASE_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueRecord>>>>("records", Self::VT_RECORDS, false)?
-     .visit_field::<bool>("more", Self::VT_MORE, false)?
-     .visit_field::<u64>("journal_id", Self::VT_JOURNAL_ID, false)?
-     .visit_field::<u64>("committed_end", Self::VT_COMMITTED_END, false)?
-     .visit_field::<u64>("acks_end", Self::VT_ACKS_END, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("causes", Self::VT_CAUSES, false)?
-     .visit_field::<u32>("waited_ms", Self::VT_WAITED_MS, false)?
-     .visit_field::<bool>("is_isolated", Self::VT_IS_ISOLATED, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("refused", Self::VT_REFUSED, false)?
+            .visit_field::<u64>("lease", Self::VT_LEASE, false)?
+            .visit_field::<u32>("lease_ms", Self::VT_LEASE_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueRecord>>>>("records", Self::VT_RECORDS, false)?
+            .visit_field::<bool>("more", Self::VT_MORE, false)?
+            .visit_field::<u64>("journal_id", Self::VT_JOURNAL_ID, false)?
+            .visit_field::<u64>("committed_end", Self::VT_COMMITTED_END, false)?
+            .visit_field::<u64>("acks_end", Self::VT_ACKS_END, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("causes", Self::VT_CAUSES, false)?
+            .visit_field::<u32>("waited_ms", Self::VT_WAITED_MS, false)?
+            .visit_field::<bool>("is_isolated", Self::VT_IS_ISOLATED, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueFetchReplyArgs<'a> {
     pub refused: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
     pub lease: u64,
@@ -1838,229 +2020,254 @@ pub struct QueueFetchReplyArgs<'a> {
     pub waited_ms: u32,
     pub is_isolated: bool,
 }
+
 impl<'a> Default for QueueFetchReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueFetchReplyArgs {
-      refused: None,
-      lease: 0,
-      lease_ms: 0,
-      records: None,
-      more: false,
-      journal_id: 0,
-      committed_end: 0,
-      acks_end: 0,
-      causes: None,
-      waited_ms: 0,
-      is_isolated: false,
+    #[inline]
+    fn default() -> Self {
+        QueueFetchReplyArgs {
+            refused: None,
+            lease: 0,
+            lease_ms: 0,
+            records: None,
+            more: false,
+            journal_id: 0,
+            committed_end: 0,
+            acks_end: 0,
+            causes: None,
+            waited_ms: 0,
+            is_isolated: false,
+        }
     }
-  }
 }
 
 pub struct QueueFetchReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueFetchReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_refused(&mut self, refused: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetchReply::VT_REFUSED, refused);
-  }
-  #[inline]
-  pub fn add_lease(&mut self, lease: u64) {
-    self.fbb_.push_slot::<u64>(QueueFetchReply::VT_LEASE, lease, 0);
-  }
-  #[inline]
-  pub fn add_lease_ms(&mut self, lease_ms: u32) {
-    self.fbb_.push_slot::<u32>(QueueFetchReply::VT_LEASE_MS, lease_ms, 0);
-  }
-  #[inline]
-  pub fn add_records(&mut self, records: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueueRecord<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetchReply::VT_RECORDS, records);
-  }
-  #[inline]
-  pub fn add_more(&mut self, more: bool) {
-    self.fbb_.push_slot::<bool>(QueueFetchReply::VT_MORE, more, false);
-  }
-  #[inline]
-  pub fn add_journal_id(&mut self, journal_id: u64) {
-    self.fbb_.push_slot::<u64>(QueueFetchReply::VT_JOURNAL_ID, journal_id, 0);
-  }
-  #[inline]
-  pub fn add_committed_end(&mut self, committed_end: u64) {
-    self.fbb_.push_slot::<u64>(QueueFetchReply::VT_COMMITTED_END, committed_end, 0);
-  }
-  #[inline]
-  pub fn add_acks_end(&mut self, acks_end: u64) {
-    self.fbb_.push_slot::<u64>(QueueFetchReply::VT_ACKS_END, acks_end, 0);
-  }
-  #[inline]
-  pub fn add_causes(&mut self, causes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetchReply::VT_CAUSES, causes);
-  }
-  #[inline]
-  pub fn add_waited_ms(&mut self, waited_ms: u32) {
-    self.fbb_.push_slot::<u32>(QueueFetchReply::VT_WAITED_MS, waited_ms, 0);
-  }
-  #[inline]
-  pub fn add_is_isolated(&mut self, is_isolated: bool) {
-    self.fbb_.push_slot::<bool>(QueueFetchReply::VT_IS_ISOLATED, is_isolated, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueFetchReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueFetchReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_refused(&mut self, refused: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetchReply::VT_REFUSED, refused);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueFetchReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_lease(&mut self, lease: u64) {
+        self.fbb_.push_slot::<u64>(QueueFetchReply::VT_LEASE, lease, 0);
+    }
+
+    #[inline]
+    pub fn add_lease_ms(&mut self, lease_ms: u32) {
+        self.fbb_.push_slot::<u32>(QueueFetchReply::VT_LEASE_MS, lease_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_records(&mut self, records: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueueRecord<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetchReply::VT_RECORDS, records);
+    }
+
+    #[inline]
+    pub fn add_more(&mut self, more: bool) {
+        self.fbb_.push_slot::<bool>(QueueFetchReply::VT_MORE, more, false);
+    }
+
+    #[inline]
+    pub fn add_journal_id(&mut self, journal_id: u64) {
+        self.fbb_.push_slot::<u64>(QueueFetchReply::VT_JOURNAL_ID, journal_id, 0);
+    }
+
+    #[inline]
+    pub fn add_committed_end(&mut self, committed_end: u64) {
+        self.fbb_.push_slot::<u64>(QueueFetchReply::VT_COMMITTED_END, committed_end, 0);
+    }
+
+    #[inline]
+    pub fn add_acks_end(&mut self, acks_end: u64) {
+        self.fbb_.push_slot::<u64>(QueueFetchReply::VT_ACKS_END, acks_end, 0);
+    }
+
+    #[inline]
+    pub fn add_causes(&mut self, causes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueFetchReply::VT_CAUSES, causes);
+    }
+
+    #[inline]
+    pub fn add_waited_ms(&mut self, waited_ms: u32) {
+        self.fbb_.push_slot::<u32>(QueueFetchReply::VT_WAITED_MS, waited_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_is_isolated(&mut self, is_isolated: bool) {
+        self.fbb_.push_slot::<bool>(QueueFetchReply::VT_IS_ISOLATED, is_isolated, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueFetchReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueFetchReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueFetchReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueFetchReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueFetchReply");
-      ds.field("refused", &self.refused());
-      ds.field("lease", &self.lease());
-      ds.field("lease_ms", &self.lease_ms());
-      ds.field("records", &self.records());
-      ds.field("more", &self.more());
-      ds.field("journal_id", &self.journal_id());
-      ds.field("committed_end", &self.committed_end());
-      ds.field("acks_end", &self.acks_end());
-      ds.field("causes", &self.causes());
-      ds.field("waited_ms", &self.waited_ms());
-      ds.field("is_isolated", &self.is_isolated());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueFetchReply");
+        ds.field("refused", &self.refused());
+        ds.field("lease", &self.lease());
+        ds.field("lease_ms", &self.lease_ms());
+        ds.field("records", &self.records());
+        ds.field("more", &self.more());
+        ds.field("journal_id", &self.journal_id());
+        ds.field("committed_end", &self.committed_end());
+        ds.field("acks_end", &self.acks_end());
+        ds.field("causes", &self.causes());
+        ds.field("waited_ms", &self.waited_ms());
+        ds.field("is_isolated", &self.is_isolated());
+        ds.finish()
+    }
 }
-pub enum QueueConfigureOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueConfigureOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueConfigure<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueConfigure<'a> {
-  type Inner = QueueConfigure<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueConfigure<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueConfigure<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_SETTINGS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_REPLACE: ::flatbuffers::VOffsetT = 10;
-  pub const VT_START_AT_END: ::flatbuffers::VOffsetT = 12;
-  pub const VT_REPLAY: ::flatbuffers::VOffsetT = 14;
-  pub const VT_START: ::flatbuffers::VOffsetT = 16;
-  pub const VT_RESTART: ::flatbuffers::VOffsetT = 18;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SETTINGS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_REPLACE: ::flatbuffers::VOffsetT = 10;
+    pub const VT_START_AT_END: ::flatbuffers::VOffsetT = 12;
+    pub const VT_REPLAY: ::flatbuffers::VOffsetT = 14;
+    pub const VT_START: ::flatbuffers::VOffsetT = 16;
+    pub const VT_RESTART: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueConfigure { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueConfigureArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueConfigure<'bldr>> {
-    let mut builder = QueueConfigureBuilder::new(_fbb);
-    builder.add_start(args.start);
-    if let Some(x) = args.settings { builder.add_settings(x); }
-    if let Some(x) = args.queue { builder.add_queue(x); }
-    builder.add_partition(args.partition);
-    builder.add_restart(args.restart);
-    builder.add_replay(args.replay);
-    builder.add_start_at_end(args.start_at_end);
-    builder.add_replace(args.replace);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueConfigure { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueConfigureArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueConfigure<'bldr>> {
+        let mut builder = QueueConfigureBuilder::new(_fbb);
+        builder.add_start(args.start);
+        if let Some(x) = args.settings { builder.add_settings(x); }
+        if let Some(x) = args.queue { builder.add_queue(x); }
+        builder.add_partition(args.partition);
+        builder.add_restart(args.restart);
+        builder.add_replay(args.replay);
+        builder.add_start_at_end(args.start_at_end);
+        builder.add_replace(args.replace);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueConfigure::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn queue(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueConfigure::VT_QUEUE, None)}
-  }
-  #[inline]
-  pub fn settings(&self) -> Option<QueueSettings<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<QueueSettings>>(QueueConfigure::VT_SETTINGS, None)}
-  }
-  #[inline]
-  pub fn replace(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueConfigure::VT_REPLACE, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn start_at_end(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueConfigure::VT_START_AT_END, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn replay(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueConfigure::VT_REPLAY, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn start(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueConfigure::VT_START, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn restart(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueConfigure::VT_RESTART, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueConfigure::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn queue(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueConfigure::VT_QUEUE, None)}
+    }
+
+    #[inline]
+    pub fn settings(&self) -> Option<QueueSettings<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<QueueSettings>>(QueueConfigure::VT_SETTINGS, None)}
+    }
+
+    #[inline]
+    pub fn replace(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueConfigure::VT_REPLACE, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn start_at_end(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueConfigure::VT_START_AT_END, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replay(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueConfigure::VT_REPLAY, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn start(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueConfigure::VT_START, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn restart(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueConfigure::VT_RESTART, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueConfigure<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<QueueSettings>>("settings", Self::VT_SETTINGS, false)?
-     .visit_field::<bool>("replace", Self::VT_REPLACE, false)?
-     .visit_field::<bool>("start_at_end", Self::VT_START_AT_END, false)?
-     .visit_field::<bool>("replay", Self::VT_REPLAY, false)?
-     .visit_field::<u64>("start", Self::VT_START, false)?
-     .visit_field::<bool>("restart", Self::VT_RESTART, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<QueueSettings>>("settings", Self::VT_SETTINGS, false)?
+            .visit_field::<bool>("replace", Self::VT_REPLACE, false)?
+            .visit_field::<bool>("start_at_end", Self::VT_START_AT_END, false)?
+            .visit_field::<bool>("replay", Self::VT_REPLAY, false)?
+            .visit_field::<u64>("start", Self::VT_START, false)?
+            .visit_field::<bool>("restart", Self::VT_RESTART, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueConfigureArgs<'a> {
     pub partition: u32,
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -2071,311 +2278,342 @@ pub struct QueueConfigureArgs<'a> {
     pub start: u64,
     pub restart: bool,
 }
+
 impl<'a> Default for QueueConfigureArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueConfigureArgs {
-      partition: 0,
-      queue: None,
-      settings: None,
-      replace: false,
-      start_at_end: false,
-      replay: false,
-      start: 0,
-      restart: false,
+    #[inline]
+    fn default() -> Self {
+        QueueConfigureArgs {
+            partition: 0,
+            queue: None,
+            settings: None,
+            replace: false,
+            start_at_end: false,
+            replay: false,
+            start: 0,
+            restart: false,
+        }
     }
-  }
 }
 
 pub struct QueueConfigureBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueConfigureBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(QueueConfigure::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueConfigure::VT_QUEUE, queue);
-  }
-  #[inline]
-  pub fn add_settings(&mut self, settings: ::flatbuffers::WIPOffset<QueueSettings<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<QueueSettings>>(QueueConfigure::VT_SETTINGS, settings);
-  }
-  #[inline]
-  pub fn add_replace(&mut self, replace: bool) {
-    self.fbb_.push_slot::<bool>(QueueConfigure::VT_REPLACE, replace, false);
-  }
-  #[inline]
-  pub fn add_start_at_end(&mut self, start_at_end: bool) {
-    self.fbb_.push_slot::<bool>(QueueConfigure::VT_START_AT_END, start_at_end, false);
-  }
-  #[inline]
-  pub fn add_replay(&mut self, replay: bool) {
-    self.fbb_.push_slot::<bool>(QueueConfigure::VT_REPLAY, replay, false);
-  }
-  #[inline]
-  pub fn add_start(&mut self, start: u64) {
-    self.fbb_.push_slot::<u64>(QueueConfigure::VT_START, start, 0);
-  }
-  #[inline]
-  pub fn add_restart(&mut self, restart: bool) {
-    self.fbb_.push_slot::<bool>(QueueConfigure::VT_RESTART, restart, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueConfigureBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueConfigureBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(QueueConfigure::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueConfigure<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueConfigure::VT_QUEUE, queue);
+    }
+
+    #[inline]
+    pub fn add_settings(&mut self, settings: ::flatbuffers::WIPOffset<QueueSettings<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<QueueSettings>>(QueueConfigure::VT_SETTINGS, settings);
+    }
+
+    #[inline]
+    pub fn add_replace(&mut self, replace: bool) {
+        self.fbb_.push_slot::<bool>(QueueConfigure::VT_REPLACE, replace, false);
+    }
+
+    #[inline]
+    pub fn add_start_at_end(&mut self, start_at_end: bool) {
+        self.fbb_.push_slot::<bool>(QueueConfigure::VT_START_AT_END, start_at_end, false);
+    }
+
+    #[inline]
+    pub fn add_replay(&mut self, replay: bool) {
+        self.fbb_.push_slot::<bool>(QueueConfigure::VT_REPLAY, replay, false);
+    }
+
+    #[inline]
+    pub fn add_start(&mut self, start: u64) {
+        self.fbb_.push_slot::<u64>(QueueConfigure::VT_START, start, 0);
+    }
+
+    #[inline]
+    pub fn add_restart(&mut self, restart: bool) {
+        self.fbb_.push_slot::<bool>(QueueConfigure::VT_RESTART, restart, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueConfigureBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueConfigureBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueConfigure<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueConfigure<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueConfigure");
-      ds.field("partition", &self.partition());
-      ds.field("queue", &self.queue());
-      ds.field("settings", &self.settings());
-      ds.field("replace", &self.replace());
-      ds.field("start_at_end", &self.start_at_end());
-      ds.field("replay", &self.replay());
-      ds.field("start", &self.start());
-      ds.field("restart", &self.restart());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueConfigure");
+        ds.field("partition", &self.partition());
+        ds.field("queue", &self.queue());
+        ds.field("settings", &self.settings());
+        ds.field("replace", &self.replace());
+        ds.field("start_at_end", &self.start_at_end());
+        ds.field("replay", &self.replay());
+        ds.field("start", &self.start());
+        ds.field("restart", &self.restart());
+        ds.finish()
+    }
 }
-pub enum QueueDeleteOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueDeleteOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueDelete<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueDelete<'a> {
-  type Inner = QueueDelete<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueDelete<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueDelete<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_FORGET: ::flatbuffers::VOffsetT = 8;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_FORGET: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueDelete { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueDeleteArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueDelete<'bldr>> {
-    let mut builder = QueueDeleteBuilder::new(_fbb);
-    if let Some(x) = args.queue { builder.add_queue(x); }
-    builder.add_partition(args.partition);
-    builder.add_forget(args.forget);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueDelete { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueDeleteArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueDelete<'bldr>> {
+        let mut builder = QueueDeleteBuilder::new(_fbb);
+        if let Some(x) = args.queue { builder.add_queue(x); }
+        builder.add_partition(args.partition);
+        builder.add_forget(args.forget);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueDelete::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn queue(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueDelete::VT_QUEUE, None)}
-  }
-  #[inline]
-  pub fn forget(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueDelete::VT_FORGET, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueDelete::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn queue(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueDelete::VT_QUEUE, None)}
+    }
+
+    #[inline]
+    pub fn forget(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueDelete::VT_FORGET, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueDelete<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
-     .visit_field::<bool>("forget", Self::VT_FORGET, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+            .visit_field::<bool>("forget", Self::VT_FORGET, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueDeleteArgs<'a> {
     pub partition: u32,
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub forget: bool,
 }
+
 impl<'a> Default for QueueDeleteArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueDeleteArgs {
-      partition: 0,
-      queue: None,
-      forget: false,
+    #[inline]
+    fn default() -> Self {
+        QueueDeleteArgs {
+            partition: 0,
+            queue: None,
+            forget: false,
+        }
     }
-  }
 }
 
 pub struct QueueDeleteBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueDeleteBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(QueueDelete::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueDelete::VT_QUEUE, queue);
-  }
-  #[inline]
-  pub fn add_forget(&mut self, forget: bool) {
-    self.fbb_.push_slot::<bool>(QueueDelete::VT_FORGET, forget, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueDeleteBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueDeleteBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(QueueDelete::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueDelete<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueDelete::VT_QUEUE, queue);
+    }
+
+    #[inline]
+    pub fn add_forget(&mut self, forget: bool) {
+        self.fbb_.push_slot::<bool>(QueueDelete::VT_FORGET, forget, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueDeleteBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueDeleteBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueDelete<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueDelete<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueDelete");
-      ds.field("partition", &self.partition());
-      ds.field("queue", &self.queue());
-      ds.field("forget", &self.forget());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueDelete");
+        ds.field("partition", &self.partition());
+        ds.field("queue", &self.queue());
+        ds.field("forget", &self.forget());
+        ds.finish()
+    }
 }
-pub enum QueueEditOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueEditOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueEdit<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueEdit<'a> {
-  type Inner = QueueEdit<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueEdit<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueEdit<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ACTION: ::flatbuffers::VOffsetT = 8;
-  pub const VT_FIRST: ::flatbuffers::VOffsetT = 10;
-  pub const VT_END: ::flatbuffers::VOffsetT = 12;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ACTION: ::flatbuffers::VOffsetT = 8;
+    pub const VT_FIRST: ::flatbuffers::VOffsetT = 10;
+    pub const VT_END: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueEdit { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueEditArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueEdit<'bldr>> {
-    let mut builder = QueueEditBuilder::new(_fbb);
-    builder.add_end(args.end);
-    builder.add_first(args.first);
-    if let Some(x) = args.queue { builder.add_queue(x); }
-    builder.add_partition(args.partition);
-    builder.add_action(args.action);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueEdit { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueEditArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueEdit<'bldr>> {
+        let mut builder = QueueEditBuilder::new(_fbb);
+        builder.add_end(args.end);
+        builder.add_first(args.first);
+        if let Some(x) = args.queue { builder.add_queue(x); }
+        builder.add_partition(args.partition);
+        builder.add_action(args.action);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueEdit::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn queue(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueEdit::VT_QUEUE, None)}
-  }
-  #[inline]
-  pub fn action(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(QueueEdit::VT_ACTION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn first(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueEdit::VT_FIRST, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn end(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueEdit::VT_END, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueEdit::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn queue(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueEdit::VT_QUEUE, None)}
+    }
+
+    #[inline]
+    pub fn action(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(QueueEdit::VT_ACTION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn first(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueEdit::VT_FIRST, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn end(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueEdit::VT_END, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueEdit<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
-     .visit_field::<u8>("action", Self::VT_ACTION, false)?
-     .visit_field::<u64>("first", Self::VT_FIRST, false)?
-     .visit_field::<u64>("end", Self::VT_END, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+            .visit_field::<u8>("action", Self::VT_ACTION, false)?
+            .visit_field::<u64>("first", Self::VT_FIRST, false)?
+            .visit_field::<u64>("end", Self::VT_END, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueEditArgs<'a> {
     pub partition: u32,
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -2383,344 +2621,378 @@ pub struct QueueEditArgs<'a> {
     pub first: u64,
     pub end: u64,
 }
+
 impl<'a> Default for QueueEditArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueEditArgs {
-      partition: 0,
-      queue: None,
-      action: 0,
-      first: 0,
-      end: 0,
+    #[inline]
+    fn default() -> Self {
+        QueueEditArgs {
+            partition: 0,
+            queue: None,
+            action: 0,
+            first: 0,
+            end: 0,
+        }
     }
-  }
 }
 
 pub struct QueueEditBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueEditBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(QueueEdit::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueEdit::VT_QUEUE, queue);
-  }
-  #[inline]
-  pub fn add_action(&mut self, action: u8) {
-    self.fbb_.push_slot::<u8>(QueueEdit::VT_ACTION, action, 0);
-  }
-  #[inline]
-  pub fn add_first(&mut self, first: u64) {
-    self.fbb_.push_slot::<u64>(QueueEdit::VT_FIRST, first, 0);
-  }
-  #[inline]
-  pub fn add_end(&mut self, end: u64) {
-    self.fbb_.push_slot::<u64>(QueueEdit::VT_END, end, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueEditBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueEditBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(QueueEdit::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueEdit<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueEdit::VT_QUEUE, queue);
+    }
+
+    #[inline]
+    pub fn add_action(&mut self, action: u8) {
+        self.fbb_.push_slot::<u8>(QueueEdit::VT_ACTION, action, 0);
+    }
+
+    #[inline]
+    pub fn add_first(&mut self, first: u64) {
+        self.fbb_.push_slot::<u64>(QueueEdit::VT_FIRST, first, 0);
+    }
+
+    #[inline]
+    pub fn add_end(&mut self, end: u64) {
+        self.fbb_.push_slot::<u64>(QueueEdit::VT_END, end, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueEditBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueEditBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueEdit<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueEdit<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueEdit");
-      ds.field("partition", &self.partition());
-      ds.field("queue", &self.queue());
-      ds.field("action", &self.action());
-      ds.field("first", &self.first());
-      ds.field("end", &self.end());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueEdit");
+        ds.field("partition", &self.partition());
+        ds.field("queue", &self.queue());
+        ds.field("action", &self.action());
+        ds.field("first", &self.first());
+        ds.field("end", &self.end());
+        ds.finish()
+    }
 }
-pub enum QueueDescribeOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueDescribeOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueDescribe<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueDescribe<'a> {
-  type Inner = QueueDescribe<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueDescribe<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueDescribe<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_OLDEST_MAX: ::flatbuffers::VOffsetT = 8;
-  pub const VT_OLDEST_FROM: ::flatbuffers::VOffsetT = 10;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_OLDEST_MAX: ::flatbuffers::VOffsetT = 8;
+    pub const VT_OLDEST_FROM: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueDescribe { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueDescribeArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueDescribe<'bldr>> {
-    let mut builder = QueueDescribeBuilder::new(_fbb);
-    builder.add_oldest_from(args.oldest_from);
-    builder.add_oldest_max(args.oldest_max);
-    if let Some(x) = args.queue { builder.add_queue(x); }
-    builder.add_partition(args.partition);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueDescribe { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueDescribeArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueDescribe<'bldr>> {
+        let mut builder = QueueDescribeBuilder::new(_fbb);
+        builder.add_oldest_from(args.oldest_from);
+        builder.add_oldest_max(args.oldest_max);
+        if let Some(x) = args.queue { builder.add_queue(x); }
+        builder.add_partition(args.partition);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueDescribe::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn queue(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueDescribe::VT_QUEUE, None)}
-  }
-  #[inline]
-  pub fn oldest_max(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(QueueDescribe::VT_OLDEST_MAX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn oldest_from(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueDescribe::VT_OLDEST_FROM, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueDescribe::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn queue(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(QueueDescribe::VT_QUEUE, None)}
+    }
+
+    #[inline]
+    pub fn oldest_max(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(QueueDescribe::VT_OLDEST_MAX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn oldest_from(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueDescribe::VT_OLDEST_FROM, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueDescribe<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
-     .visit_field::<u32>("oldest_max", Self::VT_OLDEST_MAX, false)?
-     .visit_field::<u64>("oldest_from", Self::VT_OLDEST_FROM, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+            .visit_field::<u32>("oldest_max", Self::VT_OLDEST_MAX, false)?
+            .visit_field::<u64>("oldest_from", Self::VT_OLDEST_FROM, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueDescribeArgs<'a> {
     pub partition: u32,
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub oldest_max: u32,
     pub oldest_from: u64,
 }
+
 impl<'a> Default for QueueDescribeArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueDescribeArgs {
-      partition: 0,
-      queue: None,
-      oldest_max: 0,
-      oldest_from: 0,
+    #[inline]
+    fn default() -> Self {
+        QueueDescribeArgs {
+            partition: 0,
+            queue: None,
+            oldest_max: 0,
+            oldest_from: 0,
+        }
     }
-  }
 }
 
 pub struct QueueDescribeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueDescribeBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(QueueDescribe::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueDescribe::VT_QUEUE, queue);
-  }
-  #[inline]
-  pub fn add_oldest_max(&mut self, oldest_max: u32) {
-    self.fbb_.push_slot::<u32>(QueueDescribe::VT_OLDEST_MAX, oldest_max, 0);
-  }
-  #[inline]
-  pub fn add_oldest_from(&mut self, oldest_from: u64) {
-    self.fbb_.push_slot::<u64>(QueueDescribe::VT_OLDEST_FROM, oldest_from, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueDescribeBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueDescribeBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(QueueDescribe::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueDescribe<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueDescribe::VT_QUEUE, queue);
+    }
+
+    #[inline]
+    pub fn add_oldest_max(&mut self, oldest_max: u32) {
+        self.fbb_.push_slot::<u32>(QueueDescribe::VT_OLDEST_MAX, oldest_max, 0);
+    }
+
+    #[inline]
+    pub fn add_oldest_from(&mut self, oldest_from: u64) {
+        self.fbb_.push_slot::<u64>(QueueDescribe::VT_OLDEST_FROM, oldest_from, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueDescribeBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueDescribeBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueDescribe<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueDescribe<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueDescribe");
-      ds.field("partition", &self.partition());
-      ds.field("queue", &self.queue());
-      ds.field("oldest_max", &self.oldest_max());
-      ds.field("oldest_from", &self.oldest_from());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueDescribe");
+        ds.field("partition", &self.partition());
+        ds.field("queue", &self.queue());
+        ds.field("oldest_max", &self.oldest_max());
+        ds.field("oldest_from", &self.oldest_from());
+        ds.finish()
+    }
 }
-pub enum QueueDescribeReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum QueueDescribeReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct QueueDescribeReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for QueueDescribeReply<'a> {
-  type Inner = QueueDescribeReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = QueueDescribeReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> QueueDescribeReply<'a> {
-  pub const VT_QUEUES: ::flatbuffers::VOffsetT = 4;
-  pub const VT_CHANGED: ::flatbuffers::VOffsetT = 6;
-  pub const VT_EDITED: ::flatbuffers::VOffsetT = 8;
+    pub const VT_QUEUES: ::flatbuffers::VOffsetT = 4;
+    pub const VT_CHANGED: ::flatbuffers::VOffsetT = 6;
+    pub const VT_EDITED: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    QueueDescribeReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args QueueDescribeReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<QueueDescribeReply<'bldr>> {
-    let mut builder = QueueDescribeReplyBuilder::new(_fbb);
-    builder.add_edited(args.edited);
-    if let Some(x) = args.queues { builder.add_queues(x); }
-    builder.add_changed(args.changed);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        QueueDescribeReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args QueueDescribeReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<QueueDescribeReply<'bldr>> {
+        let mut builder = QueueDescribeReplyBuilder::new(_fbb);
+        builder.add_edited(args.edited);
+        if let Some(x) = args.queues { builder.add_queues(x); }
+        builder.add_changed(args.changed);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn queues(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueStatus<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueStatus>>>>(QueueDescribeReply::VT_QUEUES, None)}
-  }
-  #[inline]
-  pub fn changed(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(QueueDescribeReply::VT_CHANGED, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn edited(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(QueueDescribeReply::VT_EDITED, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn queues(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueStatus<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueStatus>>>>(QueueDescribeReply::VT_QUEUES, None)}
+    }
+
+    #[inline]
+    pub fn changed(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueDescribeReply::VT_CHANGED, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn edited(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(QueueDescribeReply::VT_EDITED, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueDescribeReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueStatus>>>>("queues", Self::VT_QUEUES, false)?
-     .visit_field::<bool>("changed", Self::VT_CHANGED, false)?
-     .visit_field::<u64>("edited", Self::VT_EDITED, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<QueueStatus>>>>("queues", Self::VT_QUEUES, false)?
+            .visit_field::<bool>("changed", Self::VT_CHANGED, false)?
+            .visit_field::<u64>("edited", Self::VT_EDITED, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct QueueDescribeReplyArgs<'a> {
     pub queues: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<QueueStatus<'a>>>>>,
     pub changed: bool,
     pub edited: u64,
 }
+
 impl<'a> Default for QueueDescribeReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    QueueDescribeReplyArgs {
-      queues: None,
-      changed: false,
-      edited: 0,
+    #[inline]
+    fn default() -> Self {
+        QueueDescribeReplyArgs {
+            queues: None,
+            changed: false,
+            edited: 0,
+        }
     }
-  }
 }
 
 pub struct QueueDescribeReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueDescribeReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_queues(&mut self, queues: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueueStatus<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueDescribeReply::VT_QUEUES, queues);
-  }
-  #[inline]
-  pub fn add_changed(&mut self, changed: bool) {
-    self.fbb_.push_slot::<bool>(QueueDescribeReply::VT_CHANGED, changed, false);
-  }
-  #[inline]
-  pub fn add_edited(&mut self, edited: u64) {
-    self.fbb_.push_slot::<u64>(QueueDescribeReply::VT_EDITED, edited, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueDescribeReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    QueueDescribeReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_queues(&mut self, queues: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<QueueStatus<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(QueueDescribeReply::VT_QUEUES, queues);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueDescribeReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_changed(&mut self, changed: bool) {
+        self.fbb_.push_slot::<bool>(QueueDescribeReply::VT_CHANGED, changed, false);
+    }
+
+    #[inline]
+    pub fn add_edited(&mut self, edited: u64) {
+        self.fbb_.push_slot::<u64>(QueueDescribeReply::VT_EDITED, edited, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueDescribeReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        QueueDescribeReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<QueueDescribeReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for QueueDescribeReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("QueueDescribeReply");
-      ds.field("queues", &self.queues());
-      ds.field("changed", &self.changed());
-      ds.field("edited", &self.edited());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("QueueDescribeReply");
+        ds.field("queues", &self.queues());
+        ds.field("changed", &self.changed());
+        ds.field("edited", &self.edited());
+        ds.finish()
+    }
 }

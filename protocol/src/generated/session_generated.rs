@@ -2,47 +2,55 @@
 // @generated
 extern crate alloc;
 
-
 // struct Id128, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
 pub struct Id128(pub [u8; 16]);
-impl Default for Id128 { 
-  fn default() -> Self { 
-    Self([0; 16])
-  }
+
+impl Default for Id128 {
+    fn default() -> Self {
+        Self([0; 16])
+    }
 }
+
 impl ::core::fmt::Debug for Id128 {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
-    f.debug_struct("Id128")
-      .field("low", &self.low())
-      .field("high", &self.high())
-      .finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+        f.debug_struct("Id128")
+            .field("low", &self.low())
+            .field("high", &self.high())
+            .finish()
+    }
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for Id128 {}
+
 impl<'a> ::flatbuffers::Follow<'a> for Id128 {
-  type Inner = &'a Id128;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { <&'a Id128>::follow(buf, loc) }
-  }
+    type Inner = &'a Id128;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { <&'a Id128>::follow(buf, loc) }
+    }
 }
+
 impl<'a> ::flatbuffers::Follow<'a> for &'a Id128 {
-  type Inner = &'a Id128;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { ::flatbuffers::follow_cast_ref::<Id128>(buf, loc) }
-  }
+    type Inner = &'a Id128;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { ::flatbuffers::follow_cast_ref::<Id128>(buf, loc) }
+    }
 }
+
 impl<'b> ::flatbuffers::Push for Id128 {
     type Output = Id128;
+
     #[inline]
     unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
         let src = unsafe { ::core::slice::from_raw_parts(self as *const Id128 as *const u8, <Self as ::flatbuffers::Push>::size()) };
         dst.copy_from_slice(src);
     }
+
     #[inline]
     fn alignment() -> ::flatbuffers::PushAlignment {
         ::flatbuffers::PushAlignment::new(8)
@@ -50,229 +58,241 @@ impl<'b> ::flatbuffers::Push for Id128 {
 }
 
 impl<'a> ::flatbuffers::Verifiable for Id128 {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.in_buffer::<Self>(pos)
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.in_buffer::<Self>(pos)
+    }
 }
 
 impl<'a> Id128 {
-  #[allow(clippy::too_many_arguments)]
-  pub fn new(
-    low: u64,
-    high: u64,
-  ) -> Self {
-    let mut s = Self([0; 16]);
-    s.set_low(low);
-    s.set_high(high);
-    s
-  }
-
-  pub fn low(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[0..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_low(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[0..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    #[allow(clippy::too_many_arguments)]
+    pub fn new(
+        low: u64,
+        high: u64,
+    ) -> Self {
+        let mut s = Self([0; 16]);
+        s.set_low(low);
+        s.set_high(high);
+        s
     }
-  }
 
-  pub fn high(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[8..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_high(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[8..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn low(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[0..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
+
+    pub fn set_low(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[0..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn high(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[8..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_high(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[8..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
 
 }
 
 pub enum HelloOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct Hello<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Hello<'a> {
-  type Inner = Hello<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Hello<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Hello<'a> {
-  pub const VT_VERSION_MIN: ::flatbuffers::VOffsetT = 4;
-  pub const VT_VERSION_MAX: ::flatbuffers::VOffsetT = 6;
-  pub const VT_CLIENT_NAME: ::flatbuffers::VOffsetT = 8;
-  pub const VT_CLIENT_SOFTWARE: ::flatbuffers::VOffsetT = 10;
-  pub const VT_CLUSTER: ::flatbuffers::VOffsetT = 12;
-  pub const VT_INCARNATION: ::flatbuffers::VOffsetT = 14;
-  pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 16;
-  pub const VT_CREDENTIALS: ::flatbuffers::VOffsetT = 18;
-  pub const VT_REPLACES: ::flatbuffers::VOffsetT = 20;
-  pub const VT_ON_BEHALF_OF: ::flatbuffers::VOffsetT = 22;
+    pub const VT_VERSION_MIN: ::flatbuffers::VOffsetT = 4;
+    pub const VT_VERSION_MAX: ::flatbuffers::VOffsetT = 6;
+    pub const VT_CLIENT_NAME: ::flatbuffers::VOffsetT = 8;
+    pub const VT_CLIENT_SOFTWARE: ::flatbuffers::VOffsetT = 10;
+    pub const VT_CLUSTER: ::flatbuffers::VOffsetT = 12;
+    pub const VT_INCARNATION: ::flatbuffers::VOffsetT = 14;
+    pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 16;
+    pub const VT_CREDENTIALS: ::flatbuffers::VOffsetT = 18;
+    pub const VT_REPLACES: ::flatbuffers::VOffsetT = 20;
+    pub const VT_ON_BEHALF_OF: ::flatbuffers::VOffsetT = 22;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Hello { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args HelloArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Hello<'bldr>> {
-    let mut builder = HelloBuilder::new(_fbb);
-    builder.add_replaces(args.replaces);
-    if let Some(x) = args.incarnation { builder.add_incarnation(x); }
-    if let Some(x) = args.on_behalf_of { builder.add_on_behalf_of(x); }
-    if let Some(x) = args.credentials { builder.add_credentials(x); }
-    if let Some(x) = args.mechanism { builder.add_mechanism(x); }
-    if let Some(x) = args.cluster { builder.add_cluster(x); }
-    if let Some(x) = args.client_software { builder.add_client_software(x); }
-    if let Some(x) = args.client_name { builder.add_client_name(x); }
-    builder.add_version_max(args.version_max);
-    builder.add_version_min(args.version_min);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Hello { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args HelloArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Hello<'bldr>> {
+        let mut builder = HelloBuilder::new(_fbb);
+        builder.add_replaces(args.replaces);
+        if let Some(x) = args.incarnation { builder.add_incarnation(x); }
+        if let Some(x) = args.on_behalf_of { builder.add_on_behalf_of(x); }
+        if let Some(x) = args.credentials { builder.add_credentials(x); }
+        if let Some(x) = args.mechanism { builder.add_mechanism(x); }
+        if let Some(x) = args.cluster { builder.add_cluster(x); }
+        if let Some(x) = args.client_software { builder.add_client_software(x); }
+        if let Some(x) = args.client_name { builder.add_client_name(x); }
+        builder.add_version_max(args.version_max);
+        builder.add_version_min(args.version_min);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn version_min(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(Hello::VT_VERSION_MIN, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn version_max(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(Hello::VT_VERSION_MAX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn client_name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_CLIENT_NAME, None)}
-  }
-  #[inline]
-  pub fn client_software(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_CLIENT_SOFTWARE, None)}
-  }
-  #[inline]
-  pub fn cluster(&self) -> Option<&'a Id128> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<Id128>(Hello::VT_CLUSTER, None)}
-  }
-  #[inline]
-  pub fn incarnation(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(Hello::VT_INCARNATION, None)}
-  }
-  #[inline]
-  pub fn mechanism(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_MECHANISM, None)}
-  }
-  #[inline]
-  pub fn credentials(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Hello::VT_CREDENTIALS, None)}
-  }
-  #[inline]
-  pub fn replaces(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(Hello::VT_REPLACES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn on_behalf_of(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Hello::VT_ON_BEHALF_OF, None)}
-  }
+    #[inline]
+    pub fn version_min(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(Hello::VT_VERSION_MIN, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn version_max(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(Hello::VT_VERSION_MAX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn client_name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_CLIENT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn client_software(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_CLIENT_SOFTWARE, None)}
+    }
+
+    #[inline]
+    pub fn cluster(&self) -> Option<&'a Id128> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<Id128>(Hello::VT_CLUSTER, None)}
+    }
+
+    #[inline]
+    pub fn incarnation(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(Hello::VT_INCARNATION, None)}
+    }
+
+    #[inline]
+    pub fn mechanism(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Hello::VT_MECHANISM, None)}
+    }
+
+    #[inline]
+    pub fn credentials(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Hello::VT_CREDENTIALS, None)}
+    }
+
+    #[inline]
+    pub fn replaces(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(Hello::VT_REPLACES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn on_behalf_of(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Hello::VT_ON_BEHALF_OF, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Hello<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u16>("version_min", Self::VT_VERSION_MIN, false)?
-     .visit_field::<u16>("version_max", Self::VT_VERSION_MAX, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_name", Self::VT_CLIENT_NAME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_software", Self::VT_CLIENT_SOFTWARE, false)?
-     .visit_field::<Id128>("cluster", Self::VT_CLUSTER, false)?
-     .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("mechanism", Self::VT_MECHANISM, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("credentials", Self::VT_CREDENTIALS, false)?
-     .visit_field::<u64>("replaces", Self::VT_REPLACES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("on_behalf_of", Self::VT_ON_BEHALF_OF, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u16>("version_min", Self::VT_VERSION_MIN, false)?
+            .visit_field::<u16>("version_max", Self::VT_VERSION_MAX, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_name", Self::VT_CLIENT_NAME, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("client_software", Self::VT_CLIENT_SOFTWARE, false)?
+            .visit_field::<Id128>("cluster", Self::VT_CLUSTER, false)?
+            .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("mechanism", Self::VT_MECHANISM, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("credentials", Self::VT_CREDENTIALS, false)?
+            .visit_field::<u64>("replaces", Self::VT_REPLACES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("on_behalf_of", Self::VT_ON_BEHALF_OF, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct HelloArgs<'a> {
     pub version_min: u16,
     pub version_max: u16,
@@ -285,263 +305,291 @@ pub struct HelloArgs<'a> {
     pub replaces: u64,
     pub on_behalf_of: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
+
 impl<'a> Default for HelloArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    HelloArgs {
-      version_min: 0,
-      version_max: 0,
-      client_name: None,
-      client_software: None,
-      cluster: None,
-      incarnation: None,
-      mechanism: None,
-      credentials: None,
-      replaces: 0,
-      on_behalf_of: None,
+    #[inline]
+    fn default() -> Self {
+        HelloArgs {
+            version_min: 0,
+            version_max: 0,
+            client_name: None,
+            client_software: None,
+            cluster: None,
+            incarnation: None,
+            mechanism: None,
+            credentials: None,
+            replaces: 0,
+            on_behalf_of: None,
+        }
     }
-  }
 }
 
 pub struct HelloBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HelloBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_version_min(&mut self, version_min: u16) {
-    self.fbb_.push_slot::<u16>(Hello::VT_VERSION_MIN, version_min, 0);
-  }
-  #[inline]
-  pub fn add_version_max(&mut self, version_max: u16) {
-    self.fbb_.push_slot::<u16>(Hello::VT_VERSION_MAX, version_max, 0);
-  }
-  #[inline]
-  pub fn add_client_name(&mut self, client_name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_CLIENT_NAME, client_name);
-  }
-  #[inline]
-  pub fn add_client_software(&mut self, client_software: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_CLIENT_SOFTWARE, client_software);
-  }
-  #[inline]
-  pub fn add_cluster(&mut self, cluster: &Id128) {
-    self.fbb_.push_slot_always::<&Id128>(Hello::VT_CLUSTER, cluster);
-  }
-  #[inline]
-  pub fn add_incarnation(&mut self, incarnation: u64) {
-    self.fbb_.push_slot_always::<u64>(Hello::VT_INCARNATION, incarnation);
-  }
-  #[inline]
-  pub fn add_mechanism(&mut self, mechanism: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_MECHANISM, mechanism);
-  }
-  #[inline]
-  pub fn add_credentials(&mut self, credentials: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_CREDENTIALS, credentials);
-  }
-  #[inline]
-  pub fn add_replaces(&mut self, replaces: u64) {
-    self.fbb_.push_slot::<u64>(Hello::VT_REPLACES, replaces, 0);
-  }
-  #[inline]
-  pub fn add_on_behalf_of(&mut self, on_behalf_of: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_ON_BEHALF_OF, on_behalf_of);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    HelloBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_version_min(&mut self, version_min: u16) {
+        self.fbb_.push_slot::<u16>(Hello::VT_VERSION_MIN, version_min, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Hello<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_version_max(&mut self, version_max: u16) {
+        self.fbb_.push_slot::<u16>(Hello::VT_VERSION_MAX, version_max, 0);
+    }
+
+    #[inline]
+    pub fn add_client_name(&mut self, client_name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_CLIENT_NAME, client_name);
+    }
+
+    #[inline]
+    pub fn add_client_software(&mut self, client_software: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_CLIENT_SOFTWARE, client_software);
+    }
+
+    #[inline]
+    pub fn add_cluster(&mut self, cluster: &Id128) {
+        self.fbb_.push_slot_always::<&Id128>(Hello::VT_CLUSTER, cluster);
+    }
+
+    #[inline]
+    pub fn add_incarnation(&mut self, incarnation: u64) {
+        self.fbb_.push_slot_always::<u64>(Hello::VT_INCARNATION, incarnation);
+    }
+
+    #[inline]
+    pub fn add_mechanism(&mut self, mechanism: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_MECHANISM, mechanism);
+    }
+
+    #[inline]
+    pub fn add_credentials(&mut self, credentials: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_CREDENTIALS, credentials);
+    }
+
+    #[inline]
+    pub fn add_replaces(&mut self, replaces: u64) {
+        self.fbb_.push_slot::<u64>(Hello::VT_REPLACES, replaces, 0);
+    }
+
+    #[inline]
+    pub fn add_on_behalf_of(&mut self, on_behalf_of: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Hello::VT_ON_BEHALF_OF, on_behalf_of);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        HelloBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Hello<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Hello<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Hello");
-      ds.field("version_min", &self.version_min());
-      ds.field("version_max", &self.version_max());
-      ds.field("client_name", &self.client_name());
-      ds.field("client_software", &self.client_software());
-      ds.field("cluster", &self.cluster());
-      ds.field("incarnation", &self.incarnation());
-      ds.field("mechanism", &self.mechanism());
-      ds.field("credentials", &self.credentials());
-      ds.field("replaces", &self.replaces());
-      ds.field("on_behalf_of", &self.on_behalf_of());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Hello");
+        ds.field("version_min", &self.version_min());
+        ds.field("version_max", &self.version_max());
+        ds.field("client_name", &self.client_name());
+        ds.field("client_software", &self.client_software());
+        ds.field("cluster", &self.cluster());
+        ds.field("incarnation", &self.incarnation());
+        ds.field("mechanism", &self.mechanism());
+        ds.field("credentials", &self.credentials());
+        ds.field("replaces", &self.replaces());
+        ds.field("on_behalf_of", &self.on_behalf_of());
+        ds.finish()
+    }
 }
-pub enum HelloReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum HelloReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct HelloReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for HelloReply<'a> {
-  type Inner = HelloReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = HelloReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> HelloReply<'a> {
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_CLUSTER: ::flatbuffers::VOffsetT = 6;
-  pub const VT_INCARNATION: ::flatbuffers::VOffsetT = 8;
-  pub const VT_SHARD: ::flatbuffers::VOffsetT = 10;
-  pub const VT_SHARDS: ::flatbuffers::VOffsetT = 12;
-  pub const VT_FRAME_BYTES_MAX: ::flatbuffers::VOffsetT = 14;
-  pub const VT_SOFTWARE: ::flatbuffers::VOffsetT = 16;
-  pub const VT_CONNECTION: ::flatbuffers::VOffsetT = 18;
-  pub const VT_PROOF: ::flatbuffers::VOffsetT = 20;
-  pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 22;
-  pub const VT_LIFETIME_MS: ::flatbuffers::VOffsetT = 24;
-  pub const VT_HAS_WATCHES: ::flatbuffers::VOffsetT = 26;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_CLUSTER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_INCARNATION: ::flatbuffers::VOffsetT = 8;
+    pub const VT_SHARD: ::flatbuffers::VOffsetT = 10;
+    pub const VT_SHARDS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_FRAME_BYTES_MAX: ::flatbuffers::VOffsetT = 14;
+    pub const VT_SOFTWARE: ::flatbuffers::VOffsetT = 16;
+    pub const VT_CONNECTION: ::flatbuffers::VOffsetT = 18;
+    pub const VT_PROOF: ::flatbuffers::VOffsetT = 20;
+    pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 22;
+    pub const VT_LIFETIME_MS: ::flatbuffers::VOffsetT = 24;
+    pub const VT_HAS_WATCHES: ::flatbuffers::VOffsetT = 26;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    HelloReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args HelloReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<HelloReply<'bldr>> {
-    let mut builder = HelloReplyBuilder::new(_fbb);
-    builder.add_lifetime_ms(args.lifetime_ms);
-    builder.add_connection(args.connection);
-    builder.add_incarnation(args.incarnation);
-    if let Some(x) = args.principal { builder.add_principal(x); }
-    if let Some(x) = args.proof { builder.add_proof(x); }
-    if let Some(x) = args.software { builder.add_software(x); }
-    builder.add_frame_bytes_max(args.frame_bytes_max);
-    if let Some(x) = args.cluster { builder.add_cluster(x); }
-    builder.add_shards(args.shards);
-    builder.add_shard(args.shard);
-    builder.add_version(args.version);
-    builder.add_has_watches(args.has_watches);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        HelloReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args HelloReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<HelloReply<'bldr>> {
+        let mut builder = HelloReplyBuilder::new(_fbb);
+        builder.add_lifetime_ms(args.lifetime_ms);
+        builder.add_connection(args.connection);
+        builder.add_incarnation(args.incarnation);
+        if let Some(x) = args.principal { builder.add_principal(x); }
+        if let Some(x) = args.proof { builder.add_proof(x); }
+        if let Some(x) = args.software { builder.add_software(x); }
+        builder.add_frame_bytes_max(args.frame_bytes_max);
+        if let Some(x) = args.cluster { builder.add_cluster(x); }
+        builder.add_shards(args.shards);
+        builder.add_shard(args.shard);
+        builder.add_version(args.version);
+        builder.add_has_watches(args.has_watches);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn version(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(HelloReply::VT_VERSION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn cluster(&self) -> Option<&'a Id128> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<Id128>(HelloReply::VT_CLUSTER, None)}
-  }
-  #[inline]
-  pub fn incarnation(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(HelloReply::VT_INCARNATION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn shard(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(HelloReply::VT_SHARD, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn shards(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(HelloReply::VT_SHARDS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn frame_bytes_max(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(HelloReply::VT_FRAME_BYTES_MAX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn software(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HelloReply::VT_SOFTWARE, None)}
-  }
-  #[inline]
-  pub fn connection(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(HelloReply::VT_CONNECTION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn proof(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(HelloReply::VT_PROOF, None)}
-  }
-  #[inline]
-  pub fn principal(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HelloReply::VT_PRINCIPAL, None)}
-  }
-  #[inline]
-  pub fn lifetime_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(HelloReply::VT_LIFETIME_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn has_watches(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(HelloReply::VT_HAS_WATCHES, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn version(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(HelloReply::VT_VERSION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn cluster(&self) -> Option<&'a Id128> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<Id128>(HelloReply::VT_CLUSTER, None)}
+    }
+
+    #[inline]
+    pub fn incarnation(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(HelloReply::VT_INCARNATION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn shard(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(HelloReply::VT_SHARD, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn shards(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(HelloReply::VT_SHARDS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn frame_bytes_max(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(HelloReply::VT_FRAME_BYTES_MAX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn software(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HelloReply::VT_SOFTWARE, None)}
+    }
+
+    #[inline]
+    pub fn connection(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(HelloReply::VT_CONNECTION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn proof(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(HelloReply::VT_PROOF, None)}
+    }
+
+    #[inline]
+    pub fn principal(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(HelloReply::VT_PRINCIPAL, None)}
+    }
+
+    #[inline]
+    pub fn lifetime_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(HelloReply::VT_LIFETIME_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn has_watches(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(HelloReply::VT_HAS_WATCHES, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for HelloReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u16>("version", Self::VT_VERSION, false)?
-     .visit_field::<Id128>("cluster", Self::VT_CLUSTER, false)?
-     .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
-     .visit_field::<u16>("shard", Self::VT_SHARD, false)?
-     .visit_field::<u16>("shards", Self::VT_SHARDS, false)?
-     .visit_field::<u32>("frame_bytes_max", Self::VT_FRAME_BYTES_MAX, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("software", Self::VT_SOFTWARE, false)?
-     .visit_field::<u64>("connection", Self::VT_CONNECTION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("proof", Self::VT_PROOF, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
-     .visit_field::<u64>("lifetime_ms", Self::VT_LIFETIME_MS, false)?
-     .visit_field::<bool>("has_watches", Self::VT_HAS_WATCHES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u16>("version", Self::VT_VERSION, false)?
+            .visit_field::<Id128>("cluster", Self::VT_CLUSTER, false)?
+            .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
+            .visit_field::<u16>("shard", Self::VT_SHARD, false)?
+            .visit_field::<u16>("shards", Self::VT_SHARDS, false)?
+            .visit_field::<u32>("frame_bytes_max", Self::VT_FRAME_BYTES_MAX, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("software", Self::VT_SOFTWARE, false)?
+            .visit_field::<u64>("connection", Self::VT_CONNECTION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("proof", Self::VT_PROOF, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
+            .visit_field::<u64>("lifetime_ms", Self::VT_LIFETIME_MS, false)?
+            .visit_field::<bool>("has_watches", Self::VT_HAS_WATCHES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct HelloReplyArgs<'a> {
     pub version: u16,
     pub cluster: Option<&'a Id128>,
@@ -556,590 +604,647 @@ pub struct HelloReplyArgs<'a> {
     pub lifetime_ms: u64,
     pub has_watches: bool,
 }
+
 impl<'a> Default for HelloReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    HelloReplyArgs {
-      version: 0,
-      cluster: None,
-      incarnation: 0,
-      shard: 0,
-      shards: 0,
-      frame_bytes_max: 0,
-      software: None,
-      connection: 0,
-      proof: None,
-      principal: None,
-      lifetime_ms: 0,
-      has_watches: false,
+    #[inline]
+    fn default() -> Self {
+        HelloReplyArgs {
+            version: 0,
+            cluster: None,
+            incarnation: 0,
+            shard: 0,
+            shards: 0,
+            frame_bytes_max: 0,
+            software: None,
+            connection: 0,
+            proof: None,
+            principal: None,
+            lifetime_ms: 0,
+            has_watches: false,
+        }
     }
-  }
 }
 
 pub struct HelloReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HelloReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_version(&mut self, version: u16) {
-    self.fbb_.push_slot::<u16>(HelloReply::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn add_cluster(&mut self, cluster: &Id128) {
-    self.fbb_.push_slot_always::<&Id128>(HelloReply::VT_CLUSTER, cluster);
-  }
-  #[inline]
-  pub fn add_incarnation(&mut self, incarnation: u64) {
-    self.fbb_.push_slot::<u64>(HelloReply::VT_INCARNATION, incarnation, 0);
-  }
-  #[inline]
-  pub fn add_shard(&mut self, shard: u16) {
-    self.fbb_.push_slot::<u16>(HelloReply::VT_SHARD, shard, 0);
-  }
-  #[inline]
-  pub fn add_shards(&mut self, shards: u16) {
-    self.fbb_.push_slot::<u16>(HelloReply::VT_SHARDS, shards, 0);
-  }
-  #[inline]
-  pub fn add_frame_bytes_max(&mut self, frame_bytes_max: u32) {
-    self.fbb_.push_slot::<u32>(HelloReply::VT_FRAME_BYTES_MAX, frame_bytes_max, 0);
-  }
-  #[inline]
-  pub fn add_software(&mut self, software: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HelloReply::VT_SOFTWARE, software);
-  }
-  #[inline]
-  pub fn add_connection(&mut self, connection: u64) {
-    self.fbb_.push_slot::<u64>(HelloReply::VT_CONNECTION, connection, 0);
-  }
-  #[inline]
-  pub fn add_proof(&mut self, proof: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HelloReply::VT_PROOF, proof);
-  }
-  #[inline]
-  pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HelloReply::VT_PRINCIPAL, principal);
-  }
-  #[inline]
-  pub fn add_lifetime_ms(&mut self, lifetime_ms: u64) {
-    self.fbb_.push_slot::<u64>(HelloReply::VT_LIFETIME_MS, lifetime_ms, 0);
-  }
-  #[inline]
-  pub fn add_has_watches(&mut self, has_watches: bool) {
-    self.fbb_.push_slot::<bool>(HelloReply::VT_HAS_WATCHES, has_watches, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    HelloReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_version(&mut self, version: u16) {
+        self.fbb_.push_slot::<u16>(HelloReply::VT_VERSION, version, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<HelloReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_cluster(&mut self, cluster: &Id128) {
+        self.fbb_.push_slot_always::<&Id128>(HelloReply::VT_CLUSTER, cluster);
+    }
+
+    #[inline]
+    pub fn add_incarnation(&mut self, incarnation: u64) {
+        self.fbb_.push_slot::<u64>(HelloReply::VT_INCARNATION, incarnation, 0);
+    }
+
+    #[inline]
+    pub fn add_shard(&mut self, shard: u16) {
+        self.fbb_.push_slot::<u16>(HelloReply::VT_SHARD, shard, 0);
+    }
+
+    #[inline]
+    pub fn add_shards(&mut self, shards: u16) {
+        self.fbb_.push_slot::<u16>(HelloReply::VT_SHARDS, shards, 0);
+    }
+
+    #[inline]
+    pub fn add_frame_bytes_max(&mut self, frame_bytes_max: u32) {
+        self.fbb_.push_slot::<u32>(HelloReply::VT_FRAME_BYTES_MAX, frame_bytes_max, 0);
+    }
+
+    #[inline]
+    pub fn add_software(&mut self, software: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HelloReply::VT_SOFTWARE, software);
+    }
+
+    #[inline]
+    pub fn add_connection(&mut self, connection: u64) {
+        self.fbb_.push_slot::<u64>(HelloReply::VT_CONNECTION, connection, 0);
+    }
+
+    #[inline]
+    pub fn add_proof(&mut self, proof: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HelloReply::VT_PROOF, proof);
+    }
+
+    #[inline]
+    pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(HelloReply::VT_PRINCIPAL, principal);
+    }
+
+    #[inline]
+    pub fn add_lifetime_ms(&mut self, lifetime_ms: u64) {
+        self.fbb_.push_slot::<u64>(HelloReply::VT_LIFETIME_MS, lifetime_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_has_watches(&mut self, has_watches: bool) {
+        self.fbb_.push_slot::<bool>(HelloReply::VT_HAS_WATCHES, has_watches, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        HelloReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<HelloReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for HelloReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("HelloReply");
-      ds.field("version", &self.version());
-      ds.field("cluster", &self.cluster());
-      ds.field("incarnation", &self.incarnation());
-      ds.field("shard", &self.shard());
-      ds.field("shards", &self.shards());
-      ds.field("frame_bytes_max", &self.frame_bytes_max());
-      ds.field("software", &self.software());
-      ds.field("connection", &self.connection());
-      ds.field("proof", &self.proof());
-      ds.field("principal", &self.principal());
-      ds.field("lifetime_ms", &self.lifetime_ms());
-      ds.field("has_watches", &self.has_watches());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("HelloReply");
+        ds.field("version", &self.version());
+        ds.field("cluster", &self.cluster());
+        ds.field("incarnation", &self.incarnation());
+        ds.field("shard", &self.shard());
+        ds.field("shards", &self.shards());
+        ds.field("frame_bytes_max", &self.frame_bytes_max());
+        ds.field("software", &self.software());
+        ds.field("connection", &self.connection());
+        ds.field("proof", &self.proof());
+        ds.field("principal", &self.principal());
+        ds.field("lifetime_ms", &self.lifetime_ms());
+        ds.field("has_watches", &self.has_watches());
+        ds.finish()
+    }
 }
-pub enum AuthChallengeOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AuthChallengeOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AuthChallenge<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AuthChallenge<'a> {
-  type Inner = AuthChallenge<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AuthChallenge<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AuthChallenge<'a> {
-  pub const VT_DATA: ::flatbuffers::VOffsetT = 4;
+    pub const VT_DATA: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AuthChallenge { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AuthChallengeArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AuthChallenge<'bldr>> {
-    let mut builder = AuthChallengeBuilder::new(_fbb);
-    if let Some(x) = args.data { builder.add_data(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AuthChallenge { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AuthChallengeArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AuthChallenge<'bldr>> {
+        let mut builder = AuthChallengeBuilder::new(_fbb);
+        if let Some(x) = args.data { builder.add_data(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn data(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AuthChallenge::VT_DATA, None)}
-  }
+    #[inline]
+    pub fn data(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AuthChallenge::VT_DATA, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AuthChallenge<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("data", Self::VT_DATA, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("data", Self::VT_DATA, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AuthChallengeArgs<'a> {
     pub data: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
+
 impl<'a> Default for AuthChallengeArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AuthChallengeArgs {
-      data: None,
+    #[inline]
+    fn default() -> Self {
+        AuthChallengeArgs {
+            data: None,
+        }
     }
-  }
 }
 
 pub struct AuthChallengeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AuthChallengeBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_data(&mut self, data: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AuthChallenge::VT_DATA, data);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AuthChallengeBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AuthChallengeBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_data(&mut self, data: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AuthChallenge::VT_DATA, data);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AuthChallenge<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AuthChallengeBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AuthChallengeBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AuthChallenge<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AuthChallenge<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AuthChallenge");
-      ds.field("data", &self.data());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AuthChallenge");
+        ds.field("data", &self.data());
+        ds.finish()
+    }
 }
-pub enum AuthResponseOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AuthResponseOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AuthResponse<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AuthResponse<'a> {
-  type Inner = AuthResponse<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AuthResponse<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AuthResponse<'a> {
-  pub const VT_DATA: ::flatbuffers::VOffsetT = 4;
+    pub const VT_DATA: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AuthResponse { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AuthResponseArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AuthResponse<'bldr>> {
-    let mut builder = AuthResponseBuilder::new(_fbb);
-    if let Some(x) = args.data { builder.add_data(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AuthResponse { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AuthResponseArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AuthResponse<'bldr>> {
+        let mut builder = AuthResponseBuilder::new(_fbb);
+        if let Some(x) = args.data { builder.add_data(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn data(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AuthResponse::VT_DATA, None)}
-  }
+    #[inline]
+    pub fn data(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(AuthResponse::VT_DATA, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AuthResponse<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("data", Self::VT_DATA, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("data", Self::VT_DATA, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AuthResponseArgs<'a> {
     pub data: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
+
 impl<'a> Default for AuthResponseArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AuthResponseArgs {
-      data: None,
+    #[inline]
+    fn default() -> Self {
+        AuthResponseArgs {
+            data: None,
+        }
     }
-  }
 }
 
 pub struct AuthResponseBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AuthResponseBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_data(&mut self, data: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AuthResponse::VT_DATA, data);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AuthResponseBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AuthResponseBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_data(&mut self, data: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AuthResponse::VT_DATA, data);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AuthResponse<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AuthResponseBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AuthResponseBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AuthResponse<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AuthResponse<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AuthResponse");
-      ds.field("data", &self.data());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AuthResponse");
+        ds.field("data", &self.data());
+        ds.finish()
+    }
 }
-pub enum ReauthenticateOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum ReauthenticateOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct Reauthenticate<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Reauthenticate<'a> {
-  type Inner = Reauthenticate<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Reauthenticate<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Reauthenticate<'a> {
-  pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 4;
-  pub const VT_CREDENTIALS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_MECHANISM: ::flatbuffers::VOffsetT = 4;
+    pub const VT_CREDENTIALS: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Reauthenticate { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ReauthenticateArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Reauthenticate<'bldr>> {
-    let mut builder = ReauthenticateBuilder::new(_fbb);
-    if let Some(x) = args.credentials { builder.add_credentials(x); }
-    if let Some(x) = args.mechanism { builder.add_mechanism(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Reauthenticate { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ReauthenticateArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Reauthenticate<'bldr>> {
+        let mut builder = ReauthenticateBuilder::new(_fbb);
+        if let Some(x) = args.credentials { builder.add_credentials(x); }
+        if let Some(x) = args.mechanism { builder.add_mechanism(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn mechanism(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Reauthenticate::VT_MECHANISM, None)}
-  }
-  #[inline]
-  pub fn credentials(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Reauthenticate::VT_CREDENTIALS, None)}
-  }
+    #[inline]
+    pub fn mechanism(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Reauthenticate::VT_MECHANISM, None)}
+    }
+
+    #[inline]
+    pub fn credentials(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Reauthenticate::VT_CREDENTIALS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Reauthenticate<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("mechanism", Self::VT_MECHANISM, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("credentials", Self::VT_CREDENTIALS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("mechanism", Self::VT_MECHANISM, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("credentials", Self::VT_CREDENTIALS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ReauthenticateArgs<'a> {
     pub mechanism: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub credentials: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
 }
+
 impl<'a> Default for ReauthenticateArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    ReauthenticateArgs {
-      mechanism: None,
-      credentials: None,
+    #[inline]
+    fn default() -> Self {
+        ReauthenticateArgs {
+            mechanism: None,
+            credentials: None,
+        }
     }
-  }
 }
 
 pub struct ReauthenticateBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ReauthenticateBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_mechanism(&mut self, mechanism: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Reauthenticate::VT_MECHANISM, mechanism);
-  }
-  #[inline]
-  pub fn add_credentials(&mut self, credentials: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Reauthenticate::VT_CREDENTIALS, credentials);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReauthenticateBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ReauthenticateBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_mechanism(&mut self, mechanism: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Reauthenticate::VT_MECHANISM, mechanism);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Reauthenticate<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_credentials(&mut self, credentials: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Reauthenticate::VT_CREDENTIALS, credentials);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ReauthenticateBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ReauthenticateBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Reauthenticate<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Reauthenticate<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Reauthenticate");
-      ds.field("mechanism", &self.mechanism());
-      ds.field("credentials", &self.credentials());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Reauthenticate");
+        ds.field("mechanism", &self.mechanism());
+        ds.field("credentials", &self.credentials());
+        ds.finish()
+    }
 }
-pub enum ErrorOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum ErrorOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct Error<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Error<'a> {
-  type Inner = Error<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Error<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Error<'a> {
-  pub const VT_CODE: ::flatbuffers::VOffsetT = 4;
-  pub const VT_REQUEST_KIND: ::flatbuffers::VOffsetT = 6;
-  pub const VT_RETRY_AFTER_MS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_VERSION_MIN: ::flatbuffers::VOffsetT = 10;
-  pub const VT_VERSION_MAX: ::flatbuffers::VOffsetT = 12;
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 14;
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 16;
-  pub const VT_OFFSET: ::flatbuffers::VOffsetT = 18;
-  pub const VT_MESSAGE: ::flatbuffers::VOffsetT = 20;
-  pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 22;
-  pub const VT_OPERATION: ::flatbuffers::VOffsetT = 24;
-  pub const VT_RESOURCE_KIND: ::flatbuffers::VOffsetT = 26;
-  pub const VT_RESOURCE_NAME: ::flatbuffers::VOffsetT = 28;
+    pub const VT_CODE: ::flatbuffers::VOffsetT = 4;
+    pub const VT_REQUEST_KIND: ::flatbuffers::VOffsetT = 6;
+    pub const VT_RETRY_AFTER_MS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_VERSION_MIN: ::flatbuffers::VOffsetT = 10;
+    pub const VT_VERSION_MAX: ::flatbuffers::VOffsetT = 12;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 14;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 16;
+    pub const VT_OFFSET: ::flatbuffers::VOffsetT = 18;
+    pub const VT_MESSAGE: ::flatbuffers::VOffsetT = 20;
+    pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 22;
+    pub const VT_OPERATION: ::flatbuffers::VOffsetT = 24;
+    pub const VT_RESOURCE_KIND: ::flatbuffers::VOffsetT = 26;
+    pub const VT_RESOURCE_NAME: ::flatbuffers::VOffsetT = 28;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Error { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ErrorArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Error<'bldr>> {
-    let mut builder = ErrorBuilder::new(_fbb);
-    if let Some(x) = args.offset { builder.add_offset(x); }
-    if let Some(x) = args.resource_name { builder.add_resource_name(x); }
-    if let Some(x) = args.principal { builder.add_principal(x); }
-    if let Some(x) = args.message { builder.add_message(x); }
-    if let Some(x) = args.partition { builder.add_partition(x); }
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.add_retry_after_ms(args.retry_after_ms);
-    builder.add_version_max(args.version_max);
-    builder.add_version_min(args.version_min);
-    builder.add_code(args.code);
-    builder.add_resource_kind(args.resource_kind);
-    builder.add_operation(args.operation);
-    builder.add_request_kind(args.request_kind);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Error { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ErrorArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Error<'bldr>> {
+        let mut builder = ErrorBuilder::new(_fbb);
+        if let Some(x) = args.offset { builder.add_offset(x); }
+        if let Some(x) = args.resource_name { builder.add_resource_name(x); }
+        if let Some(x) = args.principal { builder.add_principal(x); }
+        if let Some(x) = args.message { builder.add_message(x); }
+        if let Some(x) = args.partition { builder.add_partition(x); }
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.add_retry_after_ms(args.retry_after_ms);
+        builder.add_version_max(args.version_max);
+        builder.add_version_min(args.version_min);
+        builder.add_code(args.code);
+        builder.add_resource_kind(args.resource_kind);
+        builder.add_operation(args.operation);
+        builder.add_request_kind(args.request_kind);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn code(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(Error::VT_CODE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn request_kind(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(Error::VT_REQUEST_KIND, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn retry_after_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(Error::VT_RETRY_AFTER_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn version_min(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(Error::VT_VERSION_MIN, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn version_max(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(Error::VT_VERSION_MAX, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_TOPIC, None)}
-  }
-  #[inline]
-  pub fn partition(&self) -> Option<u32> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(Error::VT_PARTITION, None)}
-  }
-  #[inline]
-  pub fn offset(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(Error::VT_OFFSET, None)}
-  }
-  #[inline]
-  pub fn message(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_MESSAGE, None)}
-  }
-  #[inline]
-  pub fn principal(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_PRINCIPAL, None)}
-  }
-  #[inline]
-  pub fn operation(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(Error::VT_OPERATION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn resource_kind(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(Error::VT_RESOURCE_KIND, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn resource_name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_RESOURCE_NAME, None)}
-  }
+    #[inline]
+    pub fn code(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(Error::VT_CODE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn request_kind(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(Error::VT_REQUEST_KIND, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn retry_after_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(Error::VT_RETRY_AFTER_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn version_min(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(Error::VT_VERSION_MIN, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn version_max(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(Error::VT_VERSION_MAX, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_TOPIC, None)}
+    }
+
+    #[inline]
+    pub fn partition(&self) -> Option<u32> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(Error::VT_PARTITION, None)}
+    }
+
+    #[inline]
+    pub fn offset(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(Error::VT_OFFSET, None)}
+    }
+
+    #[inline]
+    pub fn message(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_MESSAGE, None)}
+    }
+
+    #[inline]
+    pub fn principal(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_PRINCIPAL, None)}
+    }
+
+    #[inline]
+    pub fn operation(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(Error::VT_OPERATION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn resource_kind(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(Error::VT_RESOURCE_KIND, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn resource_name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Error::VT_RESOURCE_NAME, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Error<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u16>("code", Self::VT_CODE, false)?
-     .visit_field::<u8>("request_kind", Self::VT_REQUEST_KIND, false)?
-     .visit_field::<u32>("retry_after_ms", Self::VT_RETRY_AFTER_MS, false)?
-     .visit_field::<u16>("version_min", Self::VT_VERSION_MIN, false)?
-     .visit_field::<u16>("version_max", Self::VT_VERSION_MAX, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("message", Self::VT_MESSAGE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
-     .visit_field::<u8>("operation", Self::VT_OPERATION, false)?
-     .visit_field::<u8>("resource_kind", Self::VT_RESOURCE_KIND, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("resource_name", Self::VT_RESOURCE_NAME, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u16>("code", Self::VT_CODE, false)?
+            .visit_field::<u8>("request_kind", Self::VT_REQUEST_KIND, false)?
+            .visit_field::<u32>("retry_after_ms", Self::VT_RETRY_AFTER_MS, false)?
+            .visit_field::<u16>("version_min", Self::VT_VERSION_MIN, false)?
+            .visit_field::<u16>("version_max", Self::VT_VERSION_MAX, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("message", Self::VT_MESSAGE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
+            .visit_field::<u8>("operation", Self::VT_OPERATION, false)?
+            .visit_field::<u8>("resource_kind", Self::VT_RESOURCE_KIND, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("resource_name", Self::VT_RESOURCE_NAME, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ErrorArgs<'a> {
     pub code: u16,
     pub request_kind: u8,
@@ -1155,115 +1260,131 @@ pub struct ErrorArgs<'a> {
     pub resource_kind: u8,
     pub resource_name: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for ErrorArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    ErrorArgs {
-      code: 0,
-      request_kind: 0,
-      retry_after_ms: 0,
-      version_min: 0,
-      version_max: 0,
-      topic: None,
-      partition: None,
-      offset: None,
-      message: None,
-      principal: None,
-      operation: 0,
-      resource_kind: 0,
-      resource_name: None,
+    #[inline]
+    fn default() -> Self {
+        ErrorArgs {
+            code: 0,
+            request_kind: 0,
+            retry_after_ms: 0,
+            version_min: 0,
+            version_max: 0,
+            topic: None,
+            partition: None,
+            offset: None,
+            message: None,
+            principal: None,
+            operation: 0,
+            resource_kind: 0,
+            resource_name: None,
+        }
     }
-  }
 }
 
 pub struct ErrorBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ErrorBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_code(&mut self, code: u16) {
-    self.fbb_.push_slot::<u16>(Error::VT_CODE, code, 0);
-  }
-  #[inline]
-  pub fn add_request_kind(&mut self, request_kind: u8) {
-    self.fbb_.push_slot::<u8>(Error::VT_REQUEST_KIND, request_kind, 0);
-  }
-  #[inline]
-  pub fn add_retry_after_ms(&mut self, retry_after_ms: u32) {
-    self.fbb_.push_slot::<u32>(Error::VT_RETRY_AFTER_MS, retry_after_ms, 0);
-  }
-  #[inline]
-  pub fn add_version_min(&mut self, version_min: u16) {
-    self.fbb_.push_slot::<u16>(Error::VT_VERSION_MIN, version_min, 0);
-  }
-  #[inline]
-  pub fn add_version_max(&mut self, version_max: u16) {
-    self.fbb_.push_slot::<u16>(Error::VT_VERSION_MAX, version_max, 0);
-  }
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot_always::<u32>(Error::VT_PARTITION, partition);
-  }
-  #[inline]
-  pub fn add_offset(&mut self, offset: u64) {
-    self.fbb_.push_slot_always::<u64>(Error::VT_OFFSET, offset);
-  }
-  #[inline]
-  pub fn add_message(&mut self, message: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_MESSAGE, message);
-  }
-  #[inline]
-  pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_PRINCIPAL, principal);
-  }
-  #[inline]
-  pub fn add_operation(&mut self, operation: u8) {
-    self.fbb_.push_slot::<u8>(Error::VT_OPERATION, operation, 0);
-  }
-  #[inline]
-  pub fn add_resource_kind(&mut self, resource_kind: u8) {
-    self.fbb_.push_slot::<u8>(Error::VT_RESOURCE_KIND, resource_kind, 0);
-  }
-  #[inline]
-  pub fn add_resource_name(&mut self, resource_name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_RESOURCE_NAME, resource_name);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ErrorBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ErrorBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_code(&mut self, code: u16) {
+        self.fbb_.push_slot::<u16>(Error::VT_CODE, code, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Error<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_request_kind(&mut self, request_kind: u8) {
+        self.fbb_.push_slot::<u8>(Error::VT_REQUEST_KIND, request_kind, 0);
+    }
+
+    #[inline]
+    pub fn add_retry_after_ms(&mut self, retry_after_ms: u32) {
+        self.fbb_.push_slot::<u32>(Error::VT_RETRY_AFTER_MS, retry_after_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_version_min(&mut self, version_min: u16) {
+        self.fbb_.push_slot::<u16>(Error::VT_VERSION_MIN, version_min, 0);
+    }
+
+    #[inline]
+    pub fn add_version_max(&mut self, version_max: u16) {
+        self.fbb_.push_slot::<u16>(Error::VT_VERSION_MAX, version_max, 0);
+    }
+
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_TOPIC, topic);
+    }
+
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot_always::<u32>(Error::VT_PARTITION, partition);
+    }
+
+    #[inline]
+    pub fn add_offset(&mut self, offset: u64) {
+        self.fbb_.push_slot_always::<u64>(Error::VT_OFFSET, offset);
+    }
+
+    #[inline]
+    pub fn add_message(&mut self, message: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_MESSAGE, message);
+    }
+
+    #[inline]
+    pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_PRINCIPAL, principal);
+    }
+
+    #[inline]
+    pub fn add_operation(&mut self, operation: u8) {
+        self.fbb_.push_slot::<u8>(Error::VT_OPERATION, operation, 0);
+    }
+
+    #[inline]
+    pub fn add_resource_kind(&mut self, resource_kind: u8) {
+        self.fbb_.push_slot::<u8>(Error::VT_RESOURCE_KIND, resource_kind, 0);
+    }
+
+    #[inline]
+    pub fn add_resource_name(&mut self, resource_name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Error::VT_RESOURCE_NAME, resource_name);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ErrorBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ErrorBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Error<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Error<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Error");
-      ds.field("code", &self.code());
-      ds.field("request_kind", &self.request_kind());
-      ds.field("retry_after_ms", &self.retry_after_ms());
-      ds.field("version_min", &self.version_min());
-      ds.field("version_max", &self.version_max());
-      ds.field("topic", &self.topic());
-      ds.field("partition", &self.partition());
-      ds.field("offset", &self.offset());
-      ds.field("message", &self.message());
-      ds.field("principal", &self.principal());
-      ds.field("operation", &self.operation());
-      ds.field("resource_kind", &self.resource_kind());
-      ds.field("resource_name", &self.resource_name());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Error");
+        ds.field("code", &self.code());
+        ds.field("request_kind", &self.request_kind());
+        ds.field("retry_after_ms", &self.retry_after_ms());
+        ds.field("version_min", &self.version_min());
+        ds.field("version_max", &self.version_max());
+        ds.field("topic", &self.topic());
+        ds.field("partition", &self.partition());
+        ds.field("offset", &self.offset());
+        ds.field("message", &self.message());
+        ds.field("principal", &self.principal());
+        ds.field("operation", &self.operation());
+        ds.field("resource_kind", &self.resource_kind());
+        ds.field("resource_name", &self.resource_name());
+        ds.finish()
+    }
 }

@@ -2,236 +2,254 @@
 // @generated
 extern crate alloc;
 
-
 pub enum SlowRequestsOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct SlowRequests<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for SlowRequests<'a> {
-  type Inner = SlowRequests<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = SlowRequests<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> SlowRequests<'a> {
-  pub const VT_WITHIN_MS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_WITHIN_MS: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    SlowRequests { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args SlowRequestsArgs
-  ) -> ::flatbuffers::WIPOffset<SlowRequests<'bldr>> {
-    let mut builder = SlowRequestsBuilder::new(_fbb);
-    builder.add_within_ms(args.within_ms);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        SlowRequests { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args SlowRequestsArgs
+    ) -> ::flatbuffers::WIPOffset<SlowRequests<'bldr>> {
+        let mut builder = SlowRequestsBuilder::new(_fbb);
+        builder.add_within_ms(args.within_ms);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn within_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(SlowRequests::VT_WITHIN_MS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn within_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(SlowRequests::VT_WITHIN_MS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for SlowRequests<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("within_ms", Self::VT_WITHIN_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("within_ms", Self::VT_WITHIN_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct SlowRequestsArgs {
     pub within_ms: u32,
 }
+
 impl<'a> Default for SlowRequestsArgs {
-  #[inline]
-  fn default() -> Self {
-    SlowRequestsArgs {
-      within_ms: 0,
+    #[inline]
+    fn default() -> Self {
+        SlowRequestsArgs {
+            within_ms: 0,
+        }
     }
-  }
 }
 
 pub struct SlowRequestsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SlowRequestsBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_within_ms(&mut self, within_ms: u32) {
-    self.fbb_.push_slot::<u32>(SlowRequests::VT_WITHIN_MS, within_ms, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SlowRequestsBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    SlowRequestsBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_within_ms(&mut self, within_ms: u32) {
+        self.fbb_.push_slot::<u32>(SlowRequests::VT_WITHIN_MS, within_ms, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<SlowRequests<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SlowRequestsBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        SlowRequestsBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<SlowRequests<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for SlowRequests<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("SlowRequests");
-      ds.field("within_ms", &self.within_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("SlowRequests");
+        ds.field("within_ms", &self.within_ms());
+        ds.finish()
+    }
 }
-pub enum SlowRequestOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum SlowRequestOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct SlowRequest<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for SlowRequest<'a> {
-  type Inner = SlowRequest<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = SlowRequest<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> SlowRequest<'a> {
-  pub const VT_AGE_MS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_SHARD: ::flatbuffers::VOffsetT = 6;
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 8;
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 10;
-  pub const VT_BYTES: ::flatbuffers::VOffsetT = 12;
-  pub const VT_OUTCOME: ::flatbuffers::VOffsetT = 14;
-  pub const VT_TOTAL_US: ::flatbuffers::VOffsetT = 16;
-  pub const VT_STAGES_US: ::flatbuffers::VOffsetT = 18;
-  pub const VT_COINCIDED_US: ::flatbuffers::VOffsetT = 20;
+    pub const VT_AGE_MS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_SHARD: ::flatbuffers::VOffsetT = 6;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 8;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 10;
+    pub const VT_BYTES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_OUTCOME: ::flatbuffers::VOffsetT = 14;
+    pub const VT_TOTAL_US: ::flatbuffers::VOffsetT = 16;
+    pub const VT_STAGES_US: ::flatbuffers::VOffsetT = 18;
+    pub const VT_COINCIDED_US: ::flatbuffers::VOffsetT = 20;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    SlowRequest { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args SlowRequestArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<SlowRequest<'bldr>> {
-    let mut builder = SlowRequestBuilder::new(_fbb);
-    if let Some(x) = args.coincided_us { builder.add_coincided_us(x); }
-    if let Some(x) = args.stages_us { builder.add_stages_us(x); }
-    builder.add_total_us(args.total_us);
-    builder.add_bytes(args.bytes);
-    builder.add_partition(args.partition);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.add_age_ms(args.age_ms);
-    builder.add_shard(args.shard);
-    builder.add_outcome(args.outcome);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        SlowRequest { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args SlowRequestArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<SlowRequest<'bldr>> {
+        let mut builder = SlowRequestBuilder::new(_fbb);
+        if let Some(x) = args.coincided_us { builder.add_coincided_us(x); }
+        if let Some(x) = args.stages_us { builder.add_stages_us(x); }
+        builder.add_total_us(args.total_us);
+        builder.add_bytes(args.bytes);
+        builder.add_partition(args.partition);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.add_age_ms(args.age_ms);
+        builder.add_shard(args.shard);
+        builder.add_outcome(args.outcome);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn age_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(SlowRequest::VT_AGE_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn shard(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(SlowRequest::VT_SHARD, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn topic(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(SlowRequest::VT_TOPIC, None)}
-  }
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(SlowRequest::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(SlowRequest::VT_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn outcome(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(SlowRequest::VT_OUTCOME, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn total_us(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(SlowRequest::VT_TOTAL_US, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn stages_us(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(SlowRequest::VT_STAGES_US, None)}
-  }
-  #[inline]
-  pub fn coincided_us(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(SlowRequest::VT_COINCIDED_US, None)}
-  }
+    #[inline]
+    pub fn age_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(SlowRequest::VT_AGE_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn shard(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(SlowRequest::VT_SHARD, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn topic(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(SlowRequest::VT_TOPIC, None)}
+    }
+
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(SlowRequest::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(SlowRequest::VT_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn outcome(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(SlowRequest::VT_OUTCOME, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn total_us(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(SlowRequest::VT_TOTAL_US, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn stages_us(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(SlowRequest::VT_STAGES_US, None)}
+    }
+
+    #[inline]
+    pub fn coincided_us(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(SlowRequest::VT_COINCIDED_US, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for SlowRequest<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("age_ms", Self::VT_AGE_MS, false)?
-     .visit_field::<u16>("shard", Self::VT_SHARD, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<u32>("bytes", Self::VT_BYTES, false)?
-     .visit_field::<u8>("outcome", Self::VT_OUTCOME, false)?
-     .visit_field::<u32>("total_us", Self::VT_TOTAL_US, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("stages_us", Self::VT_STAGES_US, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("coincided_us", Self::VT_COINCIDED_US, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("age_ms", Self::VT_AGE_MS, false)?
+            .visit_field::<u16>("shard", Self::VT_SHARD, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("topic", Self::VT_TOPIC, false)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<u32>("bytes", Self::VT_BYTES, false)?
+            .visit_field::<u8>("outcome", Self::VT_OUTCOME, false)?
+            .visit_field::<u32>("total_us", Self::VT_TOTAL_US, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("stages_us", Self::VT_STAGES_US, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("coincided_us", Self::VT_COINCIDED_US, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct SlowRequestArgs<'a> {
     pub age_ms: u32,
     pub shard: u16,
@@ -243,204 +261,226 @@ pub struct SlowRequestArgs<'a> {
     pub stages_us: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
     pub coincided_us: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
 }
+
 impl<'a> Default for SlowRequestArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    SlowRequestArgs {
-      age_ms: 0,
-      shard: 0,
-      topic: None,
-      partition: 0,
-      bytes: 0,
-      outcome: 0,
-      total_us: 0,
-      stages_us: None,
-      coincided_us: None,
+    #[inline]
+    fn default() -> Self {
+        SlowRequestArgs {
+            age_ms: 0,
+            shard: 0,
+            topic: None,
+            partition: 0,
+            bytes: 0,
+            outcome: 0,
+            total_us: 0,
+            stages_us: None,
+            coincided_us: None,
+        }
     }
-  }
 }
 
 pub struct SlowRequestBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SlowRequestBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_age_ms(&mut self, age_ms: u32) {
-    self.fbb_.push_slot::<u32>(SlowRequest::VT_AGE_MS, age_ms, 0);
-  }
-  #[inline]
-  pub fn add_shard(&mut self, shard: u16) {
-    self.fbb_.push_slot::<u16>(SlowRequest::VT_SHARD, shard, 0);
-  }
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SlowRequest::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(SlowRequest::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_bytes(&mut self, bytes: u32) {
-    self.fbb_.push_slot::<u32>(SlowRequest::VT_BYTES, bytes, 0);
-  }
-  #[inline]
-  pub fn add_outcome(&mut self, outcome: u8) {
-    self.fbb_.push_slot::<u8>(SlowRequest::VT_OUTCOME, outcome, 0);
-  }
-  #[inline]
-  pub fn add_total_us(&mut self, total_us: u32) {
-    self.fbb_.push_slot::<u32>(SlowRequest::VT_TOTAL_US, total_us, 0);
-  }
-  #[inline]
-  pub fn add_stages_us(&mut self, stages_us: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SlowRequest::VT_STAGES_US, stages_us);
-  }
-  #[inline]
-  pub fn add_coincided_us(&mut self, coincided_us: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SlowRequest::VT_COINCIDED_US, coincided_us);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SlowRequestBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    SlowRequestBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_age_ms(&mut self, age_ms: u32) {
+        self.fbb_.push_slot::<u32>(SlowRequest::VT_AGE_MS, age_ms, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<SlowRequest<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_shard(&mut self, shard: u16) {
+        self.fbb_.push_slot::<u16>(SlowRequest::VT_SHARD, shard, 0);
+    }
+
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SlowRequest::VT_TOPIC, topic);
+    }
+
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(SlowRequest::VT_PARTITION, partition, 0);
+    }
+
+    #[inline]
+    pub fn add_bytes(&mut self, bytes: u32) {
+        self.fbb_.push_slot::<u32>(SlowRequest::VT_BYTES, bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_outcome(&mut self, outcome: u8) {
+        self.fbb_.push_slot::<u8>(SlowRequest::VT_OUTCOME, outcome, 0);
+    }
+
+    #[inline]
+    pub fn add_total_us(&mut self, total_us: u32) {
+        self.fbb_.push_slot::<u32>(SlowRequest::VT_TOTAL_US, total_us, 0);
+    }
+
+    #[inline]
+    pub fn add_stages_us(&mut self, stages_us: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SlowRequest::VT_STAGES_US, stages_us);
+    }
+
+    #[inline]
+    pub fn add_coincided_us(&mut self, coincided_us: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SlowRequest::VT_COINCIDED_US, coincided_us);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SlowRequestBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        SlowRequestBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<SlowRequest<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for SlowRequest<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("SlowRequest");
-      ds.field("age_ms", &self.age_ms());
-      ds.field("shard", &self.shard());
-      ds.field("topic", &self.topic());
-      ds.field("partition", &self.partition());
-      ds.field("bytes", &self.bytes());
-      ds.field("outcome", &self.outcome());
-      ds.field("total_us", &self.total_us());
-      ds.field("stages_us", &self.stages_us());
-      ds.field("coincided_us", &self.coincided_us());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("SlowRequest");
+        ds.field("age_ms", &self.age_ms());
+        ds.field("shard", &self.shard());
+        ds.field("topic", &self.topic());
+        ds.field("partition", &self.partition());
+        ds.field("bytes", &self.bytes());
+        ds.field("outcome", &self.outcome());
+        ds.field("total_us", &self.total_us());
+        ds.field("stages_us", &self.stages_us());
+        ds.field("coincided_us", &self.coincided_us());
+        ds.finish()
+    }
 }
-pub enum SlowRequestsReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum SlowRequestsReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct SlowRequestsReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for SlowRequestsReply<'a> {
-  type Inner = SlowRequestsReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = SlowRequestsReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> SlowRequestsReply<'a> {
-  pub const VT_IS_RECORDING: ::flatbuffers::VOffsetT = 4;
-  pub const VT_REQUESTS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_IS_RECORDING: ::flatbuffers::VOffsetT = 4;
+    pub const VT_REQUESTS: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    SlowRequestsReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args SlowRequestsReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<SlowRequestsReply<'bldr>> {
-    let mut builder = SlowRequestsReplyBuilder::new(_fbb);
-    if let Some(x) = args.requests { builder.add_requests(x); }
-    builder.add_is_recording(args.is_recording);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        SlowRequestsReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args SlowRequestsReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<SlowRequestsReply<'bldr>> {
+        let mut builder = SlowRequestsReplyBuilder::new(_fbb);
+        if let Some(x) = args.requests { builder.add_requests(x); }
+        builder.add_is_recording(args.is_recording);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn is_recording(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(SlowRequestsReply::VT_IS_RECORDING, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn requests(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SlowRequest<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SlowRequest>>>>(SlowRequestsReply::VT_REQUESTS, None)}
-  }
+    #[inline]
+    pub fn is_recording(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(SlowRequestsReply::VT_IS_RECORDING, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn requests(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SlowRequest<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SlowRequest>>>>(SlowRequestsReply::VT_REQUESTS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for SlowRequestsReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<bool>("is_recording", Self::VT_IS_RECORDING, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<SlowRequest>>>>("requests", Self::VT_REQUESTS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<bool>("is_recording", Self::VT_IS_RECORDING, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<SlowRequest>>>>("requests", Self::VT_REQUESTS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct SlowRequestsReplyArgs<'a> {
     pub is_recording: bool,
     pub requests: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<SlowRequest<'a>>>>>,
 }
+
 impl<'a> Default for SlowRequestsReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    SlowRequestsReplyArgs {
-      is_recording: false,
-      requests: None,
+    #[inline]
+    fn default() -> Self {
+        SlowRequestsReplyArgs {
+            is_recording: false,
+            requests: None,
+        }
     }
-  }
 }
 
 pub struct SlowRequestsReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SlowRequestsReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_is_recording(&mut self, is_recording: bool) {
-    self.fbb_.push_slot::<bool>(SlowRequestsReply::VT_IS_RECORDING, is_recording, false);
-  }
-  #[inline]
-  pub fn add_requests(&mut self, requests: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<SlowRequest<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SlowRequestsReply::VT_REQUESTS, requests);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SlowRequestsReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    SlowRequestsReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_is_recording(&mut self, is_recording: bool) {
+        self.fbb_.push_slot::<bool>(SlowRequestsReply::VT_IS_RECORDING, is_recording, false);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<SlowRequestsReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_requests(&mut self, requests: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<SlowRequest<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SlowRequestsReply::VT_REQUESTS, requests);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SlowRequestsReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        SlowRequestsReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<SlowRequestsReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for SlowRequestsReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("SlowRequestsReply");
-      ds.field("is_recording", &self.is_recording());
-      ds.field("requests", &self.requests());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("SlowRequestsReply");
+        ds.field("is_recording", &self.is_recording());
+        ds.field("requests", &self.requests());
+        ds.finish()
+    }
 }

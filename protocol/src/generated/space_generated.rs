@@ -2,51 +2,59 @@
 // @generated
 extern crate alloc;
 
-
 // struct DirectorySpace, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
 pub struct DirectorySpace(pub [u8; 48]);
-impl Default for DirectorySpace { 
-  fn default() -> Self { 
-    Self([0; 48])
-  }
+
+impl Default for DirectorySpace {
+    fn default() -> Self {
+        Self([0; 48])
+    }
 }
+
 impl ::core::fmt::Debug for DirectorySpace {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
-    f.debug_struct("DirectorySpace")
-      .field("live", &self.live())
-      .field("dead", &self.dead())
-      .field("reserved", &self.reserved())
-      .field("cleanable", &self.cleanable())
-      .field("free", &self.free())
-      .field("growth_per_hour", &self.growth_per_hour())
-      .finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+        f.debug_struct("DirectorySpace")
+            .field("live", &self.live())
+            .field("dead", &self.dead())
+            .field("reserved", &self.reserved())
+            .field("cleanable", &self.cleanable())
+            .field("free", &self.free())
+            .field("growth_per_hour", &self.growth_per_hour())
+            .finish()
+    }
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for DirectorySpace {}
+
 impl<'a> ::flatbuffers::Follow<'a> for DirectorySpace {
-  type Inner = &'a DirectorySpace;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { <&'a DirectorySpace>::follow(buf, loc) }
-  }
+    type Inner = &'a DirectorySpace;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { <&'a DirectorySpace>::follow(buf, loc) }
+    }
 }
+
 impl<'a> ::flatbuffers::Follow<'a> for &'a DirectorySpace {
-  type Inner = &'a DirectorySpace;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { ::flatbuffers::follow_cast_ref::<DirectorySpace>(buf, loc) }
-  }
+    type Inner = &'a DirectorySpace;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { ::flatbuffers::follow_cast_ref::<DirectorySpace>(buf, loc) }
+    }
 }
+
 impl<'b> ::flatbuffers::Push for DirectorySpace {
     type Output = DirectorySpace;
+
     #[inline]
     unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
         let src = unsafe { ::core::slice::from_raw_parts(self as *const DirectorySpace as *const u8, <Self as ::flatbuffers::Push>::size()) };
         dst.copy_from_slice(src);
     }
+
     #[inline]
     fn alignment() -> ::flatbuffers::PushAlignment {
         ::flatbuffers::PushAlignment::new(8)
@@ -54,207 +62,207 @@ impl<'b> ::flatbuffers::Push for DirectorySpace {
 }
 
 impl<'a> ::flatbuffers::Verifiable for DirectorySpace {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.in_buffer::<Self>(pos)
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.in_buffer::<Self>(pos)
+    }
 }
 
 impl<'a> DirectorySpace {
-  #[allow(clippy::too_many_arguments)]
-  pub fn new(
-    live: u64,
-    dead: u64,
-    reserved: u64,
-    cleanable: u64,
-    free: u64,
-    growth_per_hour: i64,
-  ) -> Self {
-    let mut s = Self([0; 48]);
-    s.set_live(live);
-    s.set_dead(dead);
-    s.set_reserved(reserved);
-    s.set_cleanable(cleanable);
-    s.set_free(free);
-    s.set_growth_per_hour(growth_per_hour);
-    s
-  }
-
-  pub fn live(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[0..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_live(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[0..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    #[allow(clippy::too_many_arguments)]
+    pub fn new(
+        live: u64,
+        dead: u64,
+        reserved: u64,
+        cleanable: u64,
+        free: u64,
+        growth_per_hour: i64,
+    ) -> Self {
+        let mut s = Self([0; 48]);
+        s.set_live(live);
+        s.set_dead(dead);
+        s.set_reserved(reserved);
+        s.set_cleanable(cleanable);
+        s.set_free(free);
+        s.set_growth_per_hour(growth_per_hour);
+        s
     }
-  }
 
-  pub fn dead(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[8..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_dead(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[8..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn live(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[0..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
 
-  pub fn reserved(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[16..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_reserved(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[16..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn set_live(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[0..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
     }
-  }
 
-  pub fn cleanable(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[24..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_cleanable(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[24..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn dead(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[8..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
 
-  pub fn free(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[32..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_free(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[32..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn set_dead(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[8..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
     }
-  }
 
-  pub fn growth_per_hour(&self) -> i64 {
-    let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[40..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_growth_per_hour(&mut self, x: i64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[40..].as_mut_ptr(),
-        ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn reserved(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[16..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
+
+    pub fn set_reserved(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[16..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn cleanable(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[24..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_cleanable(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[24..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn free(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[32..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_free(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[32..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn growth_per_hour(&self) -> i64 {
+        let mut mem = ::core::mem::MaybeUninit::<<i64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[40..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_growth_per_hour(&mut self, x: i64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[40..].as_mut_ptr(),
+                ::core::mem::size_of::<<i64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
 
 }
 
@@ -262,44 +270,53 @@ impl<'a> DirectorySpace {
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
 pub struct TopicSpace(pub [u8; 24]);
-impl Default for TopicSpace { 
-  fn default() -> Self { 
-    Self([0; 24])
-  }
+
+impl Default for TopicSpace {
+    fn default() -> Self {
+        Self([0; 24])
+    }
 }
+
 impl ::core::fmt::Debug for TopicSpace {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
-    f.debug_struct("TopicSpace")
-      .field("live", &self.live())
-      .field("dead", &self.dead())
-      .field("topic", &self.topic())
-      .field("reserved", &self.reserved())
-      .finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+        f.debug_struct("TopicSpace")
+            .field("live", &self.live())
+            .field("dead", &self.dead())
+            .field("topic", &self.topic())
+            .field("reserved", &self.reserved())
+            .finish()
+    }
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for TopicSpace {}
+
 impl<'a> ::flatbuffers::Follow<'a> for TopicSpace {
-  type Inner = &'a TopicSpace;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { <&'a TopicSpace>::follow(buf, loc) }
-  }
+    type Inner = &'a TopicSpace;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { <&'a TopicSpace>::follow(buf, loc) }
+    }
 }
+
 impl<'a> ::flatbuffers::Follow<'a> for &'a TopicSpace {
-  type Inner = &'a TopicSpace;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { ::flatbuffers::follow_cast_ref::<TopicSpace>(buf, loc) }
-  }
+    type Inner = &'a TopicSpace;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { ::flatbuffers::follow_cast_ref::<TopicSpace>(buf, loc) }
+    }
 }
+
 impl<'b> ::flatbuffers::Push for TopicSpace {
     type Output = TopicSpace;
+
     #[inline]
     unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
         let src = unsafe { ::core::slice::from_raw_parts(self as *const TopicSpace as *const u8, <Self as ::flatbuffers::Push>::size()) };
         dst.copy_from_slice(src);
     }
+
     #[inline]
     fn alignment() -> ::flatbuffers::PushAlignment {
         ::flatbuffers::PushAlignment::new(8)
@@ -307,730 +324,781 @@ impl<'b> ::flatbuffers::Push for TopicSpace {
 }
 
 impl<'a> ::flatbuffers::Verifiable for TopicSpace {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.in_buffer::<Self>(pos)
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.in_buffer::<Self>(pos)
+    }
 }
 
 impl<'a> TopicSpace {
-  #[allow(clippy::too_many_arguments)]
-  pub fn new(
-    live: u64,
-    dead: u64,
-    topic: u32,
-    reserved: u32,
-  ) -> Self {
-    let mut s = Self([0; 24]);
-    s.set_live(live);
-    s.set_dead(dead);
-    s.set_topic(topic);
-    s.set_reserved(reserved);
-    s
-  }
-
-  pub fn live(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[0..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_live(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[0..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    #[allow(clippy::too_many_arguments)]
+    pub fn new(
+        live: u64,
+        dead: u64,
+        topic: u32,
+        reserved: u32,
+    ) -> Self {
+        let mut s = Self([0; 24]);
+        s.set_live(live);
+        s.set_dead(dead);
+        s.set_topic(topic);
+        s.set_reserved(reserved);
+        s
     }
-  }
 
-  pub fn dead(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[8..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_dead(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[8..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn live(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[0..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
 
-  pub fn topic(&self) -> u32 {
-    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[16..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_topic(&mut self, x: u32) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[16..].as_mut_ptr(),
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn set_live(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[0..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
     }
-  }
 
-  pub fn reserved(&self) -> u32 {
-    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[20..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_reserved(&mut self, x: u32) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[20..].as_mut_ptr(),
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn dead(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[8..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
+
+    pub fn set_dead(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[8..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn topic(&self) -> u32 {
+        let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[16..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_topic(&mut self, x: u32) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[16..].as_mut_ptr(),
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn reserved(&self) -> u32 {
+        let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[20..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_reserved(&mut self, x: u32) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[20..].as_mut_ptr(),
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
 
 }
 
 pub enum DeleteRecordsOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct DeleteRecords<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for DeleteRecords<'a> {
-  type Inner = DeleteRecords<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = DeleteRecords<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> DeleteRecords<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_BEFORE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_BEFORE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    DeleteRecords { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args DeleteRecordsArgs
-  ) -> ::flatbuffers::WIPOffset<DeleteRecords<'bldr>> {
-    let mut builder = DeleteRecordsBuilder::new(_fbb);
-    builder.add_before(args.before);
-    builder.add_timeout_ms(args.timeout_ms);
-    builder.add_partition(args.partition);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        DeleteRecords { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args DeleteRecordsArgs
+    ) -> ::flatbuffers::WIPOffset<DeleteRecords<'bldr>> {
+        let mut builder = DeleteRecordsBuilder::new(_fbb);
+        builder.add_before(args.before);
+        builder.add_timeout_ms(args.timeout_ms);
+        builder.add_partition(args.partition);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(DeleteRecords::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn before(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(DeleteRecords::VT_BEFORE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(DeleteRecords::VT_TIMEOUT_MS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(DeleteRecords::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn before(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(DeleteRecords::VT_BEFORE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(DeleteRecords::VT_TIMEOUT_MS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for DeleteRecords<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<u64>("before", Self::VT_BEFORE, false)?
-     .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<u64>("before", Self::VT_BEFORE, false)?
+            .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct DeleteRecordsArgs {
     pub partition: u32,
     pub before: u64,
     pub timeout_ms: u32,
 }
+
 impl<'a> Default for DeleteRecordsArgs {
-  #[inline]
-  fn default() -> Self {
-    DeleteRecordsArgs {
-      partition: 0,
-      before: 0,
-      timeout_ms: 0,
+    #[inline]
+    fn default() -> Self {
+        DeleteRecordsArgs {
+            partition: 0,
+            before: 0,
+            timeout_ms: 0,
+        }
     }
-  }
 }
 
 pub struct DeleteRecordsBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DeleteRecordsBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(DeleteRecords::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_before(&mut self, before: u64) {
-    self.fbb_.push_slot::<u64>(DeleteRecords::VT_BEFORE, before, 0);
-  }
-  #[inline]
-  pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(DeleteRecords::VT_TIMEOUT_MS, timeout_ms, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeleteRecordsBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    DeleteRecordsBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(DeleteRecords::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<DeleteRecords<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_before(&mut self, before: u64) {
+        self.fbb_.push_slot::<u64>(DeleteRecords::VT_BEFORE, before, 0);
+    }
+
+    #[inline]
+    pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(DeleteRecords::VT_TIMEOUT_MS, timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeleteRecordsBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        DeleteRecordsBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<DeleteRecords<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for DeleteRecords<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("DeleteRecords");
-      ds.field("partition", &self.partition());
-      ds.field("before", &self.before());
-      ds.field("timeout_ms", &self.timeout_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("DeleteRecords");
+        ds.field("partition", &self.partition());
+        ds.field("before", &self.before());
+        ds.field("timeout_ms", &self.timeout_ms());
+        ds.finish()
+    }
 }
-pub enum DeleteRecordsReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum DeleteRecordsReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct DeleteRecordsReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for DeleteRecordsReply<'a> {
-  type Inner = DeleteRecordsReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = DeleteRecordsReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> DeleteRecordsReply<'a> {
-  pub const VT_LOG_START: ::flatbuffers::VOffsetT = 4;
+    pub const VT_LOG_START: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    DeleteRecordsReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args DeleteRecordsReplyArgs
-  ) -> ::flatbuffers::WIPOffset<DeleteRecordsReply<'bldr>> {
-    let mut builder = DeleteRecordsReplyBuilder::new(_fbb);
-    builder.add_log_start(args.log_start);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        DeleteRecordsReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args DeleteRecordsReplyArgs
+    ) -> ::flatbuffers::WIPOffset<DeleteRecordsReply<'bldr>> {
+        let mut builder = DeleteRecordsReplyBuilder::new(_fbb);
+        builder.add_log_start(args.log_start);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn log_start(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(DeleteRecordsReply::VT_LOG_START, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn log_start(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(DeleteRecordsReply::VT_LOG_START, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for DeleteRecordsReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("log_start", Self::VT_LOG_START, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("log_start", Self::VT_LOG_START, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct DeleteRecordsReplyArgs {
     pub log_start: u64,
 }
+
 impl<'a> Default for DeleteRecordsReplyArgs {
-  #[inline]
-  fn default() -> Self {
-    DeleteRecordsReplyArgs {
-      log_start: 0,
+    #[inline]
+    fn default() -> Self {
+        DeleteRecordsReplyArgs {
+            log_start: 0,
+        }
     }
-  }
 }
 
 pub struct DeleteRecordsReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DeleteRecordsReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_log_start(&mut self, log_start: u64) {
-    self.fbb_.push_slot::<u64>(DeleteRecordsReply::VT_LOG_START, log_start, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeleteRecordsReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    DeleteRecordsReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_log_start(&mut self, log_start: u64) {
+        self.fbb_.push_slot::<u64>(DeleteRecordsReply::VT_LOG_START, log_start, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<DeleteRecordsReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeleteRecordsReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        DeleteRecordsReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<DeleteRecordsReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for DeleteRecordsReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("DeleteRecordsReply");
-      ds.field("log_start", &self.log_start());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("DeleteRecordsReply");
+        ds.field("log_start", &self.log_start());
+        ds.finish()
+    }
 }
-pub enum SpaceOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum SpaceOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct Space<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Space<'a> {
-  type Inner = Space<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Space<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Space<'a> {
-  pub const VT_PAUSE_CLEANER: ::flatbuffers::VOffsetT = 4;
-  pub const VT_TOPICS_FROM: ::flatbuffers::VOffsetT = 6;
-  pub const VT_IN_BUCKET: ::flatbuffers::VOffsetT = 8;
+    pub const VT_PAUSE_CLEANER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TOPICS_FROM: ::flatbuffers::VOffsetT = 6;
+    pub const VT_IN_BUCKET: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Space { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args SpaceArgs
-  ) -> ::flatbuffers::WIPOffset<Space<'bldr>> {
-    let mut builder = SpaceBuilder::new(_fbb);
-    if let Some(x) = args.topics_from { builder.add_topics_from(x); }
-    builder.add_in_bucket(args.in_bucket);
-    if let Some(x) = args.pause_cleaner { builder.add_pause_cleaner(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Space { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args SpaceArgs
+    ) -> ::flatbuffers::WIPOffset<Space<'bldr>> {
+        let mut builder = SpaceBuilder::new(_fbb);
+        if let Some(x) = args.topics_from { builder.add_topics_from(x); }
+        builder.add_in_bucket(args.in_bucket);
+        if let Some(x) = args.pause_cleaner { builder.add_pause_cleaner(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn pause_cleaner(&self) -> Option<bool> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(Space::VT_PAUSE_CLEANER, None)}
-  }
-  #[inline]
-  pub fn topics_from(&self) -> Option<u32> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(Space::VT_TOPICS_FROM, None)}
-  }
-  #[inline]
-  pub fn in_bucket(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(Space::VT_IN_BUCKET, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn pause_cleaner(&self) -> Option<bool> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(Space::VT_PAUSE_CLEANER, None)}
+    }
+
+    #[inline]
+    pub fn topics_from(&self) -> Option<u32> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(Space::VT_TOPICS_FROM, None)}
+    }
+
+    #[inline]
+    pub fn in_bucket(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(Space::VT_IN_BUCKET, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Space<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<bool>("pause_cleaner", Self::VT_PAUSE_CLEANER, false)?
-     .visit_field::<u32>("topics_from", Self::VT_TOPICS_FROM, false)?
-     .visit_field::<bool>("in_bucket", Self::VT_IN_BUCKET, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<bool>("pause_cleaner", Self::VT_PAUSE_CLEANER, false)?
+            .visit_field::<u32>("topics_from", Self::VT_TOPICS_FROM, false)?
+            .visit_field::<bool>("in_bucket", Self::VT_IN_BUCKET, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct SpaceArgs {
     pub pause_cleaner: Option<bool>,
     pub topics_from: Option<u32>,
     pub in_bucket: bool,
 }
+
 impl<'a> Default for SpaceArgs {
-  #[inline]
-  fn default() -> Self {
-    SpaceArgs {
-      pause_cleaner: None,
-      topics_from: None,
-      in_bucket: false,
+    #[inline]
+    fn default() -> Self {
+        SpaceArgs {
+            pause_cleaner: None,
+            topics_from: None,
+            in_bucket: false,
+        }
     }
-  }
 }
 
 pub struct SpaceBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SpaceBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_pause_cleaner(&mut self, pause_cleaner: bool) {
-    self.fbb_.push_slot_always::<bool>(Space::VT_PAUSE_CLEANER, pause_cleaner);
-  }
-  #[inline]
-  pub fn add_topics_from(&mut self, topics_from: u32) {
-    self.fbb_.push_slot_always::<u32>(Space::VT_TOPICS_FROM, topics_from);
-  }
-  #[inline]
-  pub fn add_in_bucket(&mut self, in_bucket: bool) {
-    self.fbb_.push_slot::<bool>(Space::VT_IN_BUCKET, in_bucket, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SpaceBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    SpaceBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_pause_cleaner(&mut self, pause_cleaner: bool) {
+        self.fbb_.push_slot_always::<bool>(Space::VT_PAUSE_CLEANER, pause_cleaner);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Space<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_topics_from(&mut self, topics_from: u32) {
+        self.fbb_.push_slot_always::<u32>(Space::VT_TOPICS_FROM, topics_from);
+    }
+
+    #[inline]
+    pub fn add_in_bucket(&mut self, in_bucket: bool) {
+        self.fbb_.push_slot::<bool>(Space::VT_IN_BUCKET, in_bucket, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SpaceBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        SpaceBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Space<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Space<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Space");
-      ds.field("pause_cleaner", &self.pause_cleaner());
-      ds.field("topics_from", &self.topics_from());
-      ds.field("in_bucket", &self.in_bucket());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Space");
+        ds.field("pause_cleaner", &self.pause_cleaner());
+        ds.field("topics_from", &self.topics_from());
+        ds.field("in_bucket", &self.in_bucket());
+        ds.finish()
+    }
 }
-pub enum DirectoryFilesOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum DirectoryFilesOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct DirectoryFiles<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for DirectoryFiles<'a> {
-  type Inner = DirectoryFiles<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = DirectoryFiles<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> DirectoryFiles<'a> {
-  pub const VT_PATH: ::flatbuffers::VOffsetT = 4;
-  pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PATH: ::flatbuffers::VOffsetT = 4;
+    pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    DirectoryFiles { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args DirectoryFilesArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<DirectoryFiles<'bldr>> {
-    let mut builder = DirectoryFilesBuilder::new(_fbb);
-    builder.add_bytes(args.bytes);
-    if let Some(x) = args.path { builder.add_path(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        DirectoryFiles { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args DirectoryFilesArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<DirectoryFiles<'bldr>> {
+        let mut builder = DirectoryFilesBuilder::new(_fbb);
+        builder.add_bytes(args.bytes);
+        if let Some(x) = args.path { builder.add_path(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn path(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(DirectoryFiles::VT_PATH, None)}
-  }
-  #[inline]
-  pub fn bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(DirectoryFiles::VT_BYTES, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn path(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(DirectoryFiles::VT_PATH, None)}
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(DirectoryFiles::VT_BYTES, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for DirectoryFiles<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("path", Self::VT_PATH, false)?
-     .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("path", Self::VT_PATH, false)?
+            .visit_field::<u64>("bytes", Self::VT_BYTES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct DirectoryFilesArgs<'a> {
     pub path: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub bytes: u64,
 }
+
 impl<'a> Default for DirectoryFilesArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    DirectoryFilesArgs {
-      path: None,
-      bytes: 0,
+    #[inline]
+    fn default() -> Self {
+        DirectoryFilesArgs {
+            path: None,
+            bytes: 0,
+        }
     }
-  }
 }
 
 pub struct DirectoryFilesBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DirectoryFilesBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_path(&mut self, path: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DirectoryFiles::VT_PATH, path);
-  }
-  #[inline]
-  pub fn add_bytes(&mut self, bytes: u64) {
-    self.fbb_.push_slot::<u64>(DirectoryFiles::VT_BYTES, bytes, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DirectoryFilesBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    DirectoryFilesBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_path(&mut self, path: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DirectoryFiles::VT_PATH, path);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<DirectoryFiles<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_bytes(&mut self, bytes: u64) {
+        self.fbb_.push_slot::<u64>(DirectoryFiles::VT_BYTES, bytes, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DirectoryFilesBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        DirectoryFilesBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<DirectoryFiles<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for DirectoryFiles<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("DirectoryFiles");
-      ds.field("path", &self.path());
-      ds.field("bytes", &self.bytes());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("DirectoryFiles");
+        ds.field("path", &self.path());
+        ds.field("bytes", &self.bytes());
+        ds.finish()
+    }
 }
-pub enum SpaceReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum SpaceReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct SpaceReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for SpaceReply<'a> {
-  type Inner = SpaceReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = SpaceReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> SpaceReply<'a> {
-  pub const VT_IS_CLEANER_PAUSED: ::flatbuffers::VOffsetT = 4;
-  pub const VT_DIRECTORIES: ::flatbuffers::VOffsetT = 6;
-  pub const VT_TOPICS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_TOPICS_NEXT: ::flatbuffers::VOffsetT = 10;
-  pub const VT_FILES: ::flatbuffers::VOffsetT = 12;
-  pub const VT_LANES_COUNTED: ::flatbuffers::VOffsetT = 14;
-  pub const VT_RETENTION_MS: ::flatbuffers::VOffsetT = 16;
+    pub const VT_IS_CLEANER_PAUSED: ::flatbuffers::VOffsetT = 4;
+    pub const VT_DIRECTORIES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_TOPICS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_TOPICS_NEXT: ::flatbuffers::VOffsetT = 10;
+    pub const VT_FILES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_LANES_COUNTED: ::flatbuffers::VOffsetT = 14;
+    pub const VT_RETENTION_MS: ::flatbuffers::VOffsetT = 16;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    SpaceReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args SpaceReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<SpaceReply<'bldr>> {
-    let mut builder = SpaceReplyBuilder::new(_fbb);
-    if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
-    builder.add_lanes_counted(args.lanes_counted);
-    if let Some(x) = args.files { builder.add_files(x); }
-    if let Some(x) = args.topics_next { builder.add_topics_next(x); }
-    if let Some(x) = args.topics { builder.add_topics(x); }
-    if let Some(x) = args.directories { builder.add_directories(x); }
-    builder.add_is_cleaner_paused(args.is_cleaner_paused);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        SpaceReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args SpaceReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<SpaceReply<'bldr>> {
+        let mut builder = SpaceReplyBuilder::new(_fbb);
+        if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
+        builder.add_lanes_counted(args.lanes_counted);
+        if let Some(x) = args.files { builder.add_files(x); }
+        if let Some(x) = args.topics_next { builder.add_topics_next(x); }
+        if let Some(x) = args.topics { builder.add_topics(x); }
+        if let Some(x) = args.directories { builder.add_directories(x); }
+        builder.add_is_cleaner_paused(args.is_cleaner_paused);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn is_cleaner_paused(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(SpaceReply::VT_IS_CLEANER_PAUSED, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn directories(&self) -> Option<::flatbuffers::Vector<'a, DirectorySpace>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, DirectorySpace>>>(SpaceReply::VT_DIRECTORIES, None)}
-  }
-  #[inline]
-  pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, TopicSpace>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, TopicSpace>>>(SpaceReply::VT_TOPICS, None)}
-  }
-  #[inline]
-  pub fn topics_next(&self) -> Option<u32> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(SpaceReply::VT_TOPICS_NEXT, None)}
-  }
-  #[inline]
-  pub fn files(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles>>>>(SpaceReply::VT_FILES, None)}
-  }
-  #[inline]
-  pub fn lanes_counted(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(SpaceReply::VT_LANES_COUNTED, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn retention_ms(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(SpaceReply::VT_RETENTION_MS, None)}
-  }
+    #[inline]
+    pub fn is_cleaner_paused(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(SpaceReply::VT_IS_CLEANER_PAUSED, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn directories(&self) -> Option<::flatbuffers::Vector<'a, DirectorySpace>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, DirectorySpace>>>(SpaceReply::VT_DIRECTORIES, None)}
+    }
+
+    #[inline]
+    pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, TopicSpace>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, TopicSpace>>>(SpaceReply::VT_TOPICS, None)}
+    }
+
+    #[inline]
+    pub fn topics_next(&self) -> Option<u32> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(SpaceReply::VT_TOPICS_NEXT, None)}
+    }
+
+    #[inline]
+    pub fn files(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DirectoryFiles>>>>(SpaceReply::VT_FILES, None)}
+    }
+
+    #[inline]
+    pub fn lanes_counted(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(SpaceReply::VT_LANES_COUNTED, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn retention_ms(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(SpaceReply::VT_RETENTION_MS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for SpaceReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<bool>("is_cleaner_paused", Self::VT_IS_CLEANER_PAUSED, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, DirectorySpace>>>("directories", Self::VT_DIRECTORIES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, TopicSpace>>>("topics", Self::VT_TOPICS, false)?
-     .visit_field::<u32>("topics_next", Self::VT_TOPICS_NEXT, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DirectoryFiles>>>>("files", Self::VT_FILES, false)?
-     .visit_field::<u32>("lanes_counted", Self::VT_LANES_COUNTED, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("retention_ms", Self::VT_RETENTION_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<bool>("is_cleaner_paused", Self::VT_IS_CLEANER_PAUSED, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, DirectorySpace>>>("directories", Self::VT_DIRECTORIES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, TopicSpace>>>("topics", Self::VT_TOPICS, false)?
+            .visit_field::<u32>("topics_next", Self::VT_TOPICS_NEXT, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DirectoryFiles>>>>("files", Self::VT_FILES, false)?
+            .visit_field::<u32>("lanes_counted", Self::VT_LANES_COUNTED, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("retention_ms", Self::VT_RETENTION_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct SpaceReplyArgs<'a> {
     pub is_cleaner_paused: bool,
     pub directories: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, DirectorySpace>>>,
@@ -1040,79 +1108,89 @@ pub struct SpaceReplyArgs<'a> {
     pub lanes_counted: u32,
     pub retention_ms: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
+
 impl<'a> Default for SpaceReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    SpaceReplyArgs {
-      is_cleaner_paused: false,
-      directories: None,
-      topics: None,
-      topics_next: None,
-      files: None,
-      lanes_counted: 0,
-      retention_ms: None,
+    #[inline]
+    fn default() -> Self {
+        SpaceReplyArgs {
+            is_cleaner_paused: false,
+            directories: None,
+            topics: None,
+            topics_next: None,
+            files: None,
+            lanes_counted: 0,
+            retention_ms: None,
+        }
     }
-  }
 }
 
 pub struct SpaceReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> SpaceReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_is_cleaner_paused(&mut self, is_cleaner_paused: bool) {
-    self.fbb_.push_slot::<bool>(SpaceReply::VT_IS_CLEANER_PAUSED, is_cleaner_paused, false);
-  }
-  #[inline]
-  pub fn add_directories(&mut self, directories: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , DirectorySpace>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_DIRECTORIES, directories);
-  }
-  #[inline]
-  pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , TopicSpace>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_TOPICS, topics);
-  }
-  #[inline]
-  pub fn add_topics_next(&mut self, topics_next: u32) {
-    self.fbb_.push_slot_always::<u32>(SpaceReply::VT_TOPICS_NEXT, topics_next);
-  }
-  #[inline]
-  pub fn add_files(&mut self, files: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<DirectoryFiles<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_FILES, files);
-  }
-  #[inline]
-  pub fn add_lanes_counted(&mut self, lanes_counted: u32) {
-    self.fbb_.push_slot::<u32>(SpaceReply::VT_LANES_COUNTED, lanes_counted, 0);
-  }
-  #[inline]
-  pub fn add_retention_ms(&mut self, retention_ms: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_RETENTION_MS, retention_ms);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SpaceReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    SpaceReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_is_cleaner_paused(&mut self, is_cleaner_paused: bool) {
+        self.fbb_.push_slot::<bool>(SpaceReply::VT_IS_CLEANER_PAUSED, is_cleaner_paused, false);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<SpaceReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_directories(&mut self, directories: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , DirectorySpace>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_DIRECTORIES, directories);
+    }
+
+    #[inline]
+    pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , TopicSpace>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_TOPICS, topics);
+    }
+
+    #[inline]
+    pub fn add_topics_next(&mut self, topics_next: u32) {
+        self.fbb_.push_slot_always::<u32>(SpaceReply::VT_TOPICS_NEXT, topics_next);
+    }
+
+    #[inline]
+    pub fn add_files(&mut self, files: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<DirectoryFiles<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_FILES, files);
+    }
+
+    #[inline]
+    pub fn add_lanes_counted(&mut self, lanes_counted: u32) {
+        self.fbb_.push_slot::<u32>(SpaceReply::VT_LANES_COUNTED, lanes_counted, 0);
+    }
+
+    #[inline]
+    pub fn add_retention_ms(&mut self, retention_ms: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(SpaceReply::VT_RETENTION_MS, retention_ms);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> SpaceReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        SpaceReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<SpaceReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for SpaceReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("SpaceReply");
-      ds.field("is_cleaner_paused", &self.is_cleaner_paused());
-      ds.field("directories", &self.directories());
-      ds.field("topics", &self.topics());
-      ds.field("topics_next", &self.topics_next());
-      ds.field("files", &self.files());
-      ds.field("lanes_counted", &self.lanes_counted());
-      ds.field("retention_ms", &self.retention_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("SpaceReply");
+        ds.field("is_cleaner_paused", &self.is_cleaner_paused());
+        ds.field("directories", &self.directories());
+        ds.field("topics", &self.topics());
+        ds.field("topics_next", &self.topics_next());
+        ds.field("files", &self.files());
+        ds.field("lanes_counted", &self.lanes_counted());
+        ds.field("retention_ms", &self.retention_ms());
+        ds.finish()
+    }
 }

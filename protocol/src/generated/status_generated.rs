@@ -2,575 +2,623 @@
 // @generated
 extern crate alloc;
 
-
 pub enum StatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct Status<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Status<'a> {
-  type Inner = Status<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Status<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Status<'a> {
-  pub const VT_PREFIX: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PREFIX: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Status { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args StatusArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Status<'bldr>> {
-    let mut builder = StatusBuilder::new(_fbb);
-    if let Some(x) = args.prefix { builder.add_prefix(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Status { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args StatusArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Status<'bldr>> {
+        let mut builder = StatusBuilder::new(_fbb);
+        if let Some(x) = args.prefix { builder.add_prefix(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn prefix(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Status::VT_PREFIX, None)}
-  }
+    #[inline]
+    pub fn prefix(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Status::VT_PREFIX, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Status<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("prefix", Self::VT_PREFIX, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("prefix", Self::VT_PREFIX, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct StatusArgs<'a> {
     pub prefix: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for StatusArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    StatusArgs {
-      prefix: None,
+    #[inline]
+    fn default() -> Self {
+        StatusArgs {
+            prefix: None,
+        }
     }
-  }
 }
 
 pub struct StatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> StatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_prefix(&mut self, prefix: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Status::VT_PREFIX, prefix);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    StatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_prefix(&mut self, prefix: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Status::VT_PREFIX, prefix);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Status<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        StatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Status<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Status<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Status");
-      ds.field("prefix", &self.prefix());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Status");
+        ds.field("prefix", &self.prefix());
+        ds.finish()
+    }
 }
-pub enum ShardCountersOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum ShardCountersOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct ShardCounters<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for ShardCounters<'a> {
-  type Inner = ShardCounters<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = ShardCounters<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> ShardCounters<'a> {
-  pub const VT_SHARD: ::flatbuffers::VOffsetT = 4;
-  pub const VT_VALUES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SHARD: ::flatbuffers::VOffsetT = 4;
+    pub const VT_VALUES: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    ShardCounters { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ShardCountersArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<ShardCounters<'bldr>> {
-    let mut builder = ShardCountersBuilder::new(_fbb);
-    if let Some(x) = args.values { builder.add_values(x); }
-    builder.add_shard(args.shard);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        ShardCounters { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ShardCountersArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<ShardCounters<'bldr>> {
+        let mut builder = ShardCountersBuilder::new(_fbb);
+        if let Some(x) = args.values { builder.add_values(x); }
+        builder.add_shard(args.shard);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn shard(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(ShardCounters::VT_SHARD, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn values(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(ShardCounters::VT_VALUES, None)}
-  }
+    #[inline]
+    pub fn shard(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(ShardCounters::VT_SHARD, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn values(&self) -> Option<::flatbuffers::Vector<'a, u64>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u64>>>(ShardCounters::VT_VALUES, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for ShardCounters<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u16>("shard", Self::VT_SHARD, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("values", Self::VT_VALUES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u16>("shard", Self::VT_SHARD, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u64>>>("values", Self::VT_VALUES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ShardCountersArgs<'a> {
     pub shard: u16,
     pub values: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u64>>>,
 }
+
 impl<'a> Default for ShardCountersArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    ShardCountersArgs {
-      shard: 0,
-      values: None,
+    #[inline]
+    fn default() -> Self {
+        ShardCountersArgs {
+            shard: 0,
+            values: None,
+        }
     }
-  }
 }
 
 pub struct ShardCountersBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ShardCountersBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_shard(&mut self, shard: u16) {
-    self.fbb_.push_slot::<u16>(ShardCounters::VT_SHARD, shard, 0);
-  }
-  #[inline]
-  pub fn add_values(&mut self, values: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ShardCounters::VT_VALUES, values);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ShardCountersBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ShardCountersBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_shard(&mut self, shard: u16) {
+        self.fbb_.push_slot::<u16>(ShardCounters::VT_SHARD, shard, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<ShardCounters<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_values(&mut self, values: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u64>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ShardCounters::VT_VALUES, values);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ShardCountersBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ShardCountersBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<ShardCounters<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for ShardCounters<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("ShardCounters");
-      ds.field("shard", &self.shard());
-      ds.field("values", &self.values());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("ShardCounters");
+        ds.field("shard", &self.shard());
+        ds.field("values", &self.values());
+        ds.finish()
+    }
 }
-pub enum StatusReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum StatusReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct StatusReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for StatusReply<'a> {
-  type Inner = StatusReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = StatusReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> StatusReply<'a> {
-  pub const VT_UPTIME_MS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_NAMES: ::flatbuffers::VOffsetT = 6;
-  pub const VT_SHARDS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_UPTIME_MS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_NAMES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SHARDS: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    StatusReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args StatusReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<StatusReply<'bldr>> {
-    let mut builder = StatusReplyBuilder::new(_fbb);
-    builder.add_uptime_ms(args.uptime_ms);
-    if let Some(x) = args.shards { builder.add_shards(x); }
-    if let Some(x) = args.names { builder.add_names(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        StatusReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args StatusReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<StatusReply<'bldr>> {
+        let mut builder = StatusReplyBuilder::new(_fbb);
+        builder.add_uptime_ms(args.uptime_ms);
+        if let Some(x) = args.shards { builder.add_shards(x); }
+        if let Some(x) = args.names { builder.add_names(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn uptime_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(StatusReply::VT_UPTIME_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn names(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(StatusReply::VT_NAMES, None)}
-  }
-  #[inline]
-  pub fn shards(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ShardCounters<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ShardCounters>>>>(StatusReply::VT_SHARDS, None)}
-  }
+    #[inline]
+    pub fn uptime_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(StatusReply::VT_UPTIME_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn names(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>(StatusReply::VT_NAMES, None)}
+    }
+
+    #[inline]
+    pub fn shards(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ShardCounters<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ShardCounters>>>>(StatusReply::VT_SHARDS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for StatusReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("uptime_ms", Self::VT_UPTIME_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("names", Self::VT_NAMES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ShardCounters>>>>("shards", Self::VT_SHARDS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("uptime_ms", Self::VT_UPTIME_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<&'_ str>>>>("names", Self::VT_NAMES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ShardCounters>>>>("shards", Self::VT_SHARDS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct StatusReplyArgs<'a> {
     pub uptime_ms: u64,
     pub names: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<&'a str>>>>,
     pub shards: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ShardCounters<'a>>>>>,
 }
+
 impl<'a> Default for StatusReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    StatusReplyArgs {
-      uptime_ms: 0,
-      names: None,
-      shards: None,
+    #[inline]
+    fn default() -> Self {
+        StatusReplyArgs {
+            uptime_ms: 0,
+            names: None,
+            shards: None,
+        }
     }
-  }
 }
 
 pub struct StatusReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> StatusReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_uptime_ms(&mut self, uptime_ms: u64) {
-    self.fbb_.push_slot::<u64>(StatusReply::VT_UPTIME_MS, uptime_ms, 0);
-  }
-  #[inline]
-  pub fn add_names(&mut self, names: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StatusReply::VT_NAMES, names);
-  }
-  #[inline]
-  pub fn add_shards(&mut self, shards: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ShardCounters<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StatusReply::VT_SHARDS, shards);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StatusReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    StatusReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_uptime_ms(&mut self, uptime_ms: u64) {
+        self.fbb_.push_slot::<u64>(StatusReply::VT_UPTIME_MS, uptime_ms, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<StatusReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_names(&mut self, names: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<&'b  str>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StatusReply::VT_NAMES, names);
+    }
+
+    #[inline]
+    pub fn add_shards(&mut self, shards: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ShardCounters<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(StatusReply::VT_SHARDS, shards);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> StatusReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        StatusReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<StatusReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for StatusReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("StatusReply");
-      ds.field("uptime_ms", &self.uptime_ms());
-      ds.field("names", &self.names());
-      ds.field("shards", &self.shards());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("StatusReply");
+        ds.field("uptime_ms", &self.uptime_ms());
+        ds.field("names", &self.names());
+        ds.field("shards", &self.shards());
+        ds.finish()
+    }
 }
-pub enum ClientListOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum ClientListOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct ClientList<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for ClientList<'a> {
-  type Inner = ClientList<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = ClientList<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> ClientList<'a> {
-  pub const VT_FILTER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_FILTER: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    ClientList { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ClientListArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<ClientList<'bldr>> {
-    let mut builder = ClientListBuilder::new(_fbb);
-    if let Some(x) = args.filter { builder.add_filter(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        ClientList { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ClientListArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<ClientList<'bldr>> {
+        let mut builder = ClientListBuilder::new(_fbb);
+        if let Some(x) = args.filter { builder.add_filter(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn filter(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientList::VT_FILTER, None)}
-  }
+    #[inline]
+    pub fn filter(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientList::VT_FILTER, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for ClientList<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("filter", Self::VT_FILTER, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("filter", Self::VT_FILTER, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ClientListArgs<'a> {
     pub filter: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for ClientListArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    ClientListArgs {
-      filter: None,
+    #[inline]
+    fn default() -> Self {
+        ClientListArgs {
+            filter: None,
+        }
     }
-  }
 }
 
 pub struct ClientListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClientListBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_filter(&mut self, filter: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientList::VT_FILTER, filter);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientListBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ClientListBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_filter(&mut self, filter: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientList::VT_FILTER, filter);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<ClientList<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientListBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ClientListBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<ClientList<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for ClientList<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("ClientList");
-      ds.field("filter", &self.filter());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("ClientList");
+        ds.field("filter", &self.filter());
+        ds.finish()
+    }
 }
-pub enum ClientConnectionOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum ClientConnectionOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct ClientConnection<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for ClientConnection<'a> {
-  type Inner = ClientConnection<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = ClientConnection<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> ClientConnection<'a> {
-  pub const VT_SHARD: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ADDRESS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 8;
-  pub const VT_IS_KAFKA: ::flatbuffers::VOffsetT = 10;
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 12;
-  pub const VT_SOFTWARE: ::flatbuffers::VOffsetT = 14;
-  pub const VT_AGE_MS: ::flatbuffers::VOffsetT = 16;
-  pub const VT_BYTES_IN: ::flatbuffers::VOffsetT = 18;
-  pub const VT_BYTES_OUT: ::flatbuffers::VOffsetT = 20;
+    pub const VT_SHARD: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ADDRESS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PRINCIPAL: ::flatbuffers::VOffsetT = 8;
+    pub const VT_IS_KAFKA: ::flatbuffers::VOffsetT = 10;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 12;
+    pub const VT_SOFTWARE: ::flatbuffers::VOffsetT = 14;
+    pub const VT_AGE_MS: ::flatbuffers::VOffsetT = 16;
+    pub const VT_BYTES_IN: ::flatbuffers::VOffsetT = 18;
+    pub const VT_BYTES_OUT: ::flatbuffers::VOffsetT = 20;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    ClientConnection { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ClientConnectionArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<ClientConnection<'bldr>> {
-    let mut builder = ClientConnectionBuilder::new(_fbb);
-    builder.add_bytes_out(args.bytes_out);
-    builder.add_bytes_in(args.bytes_in);
-    builder.add_age_ms(args.age_ms);
-    if let Some(x) = args.software { builder.add_software(x); }
-    if let Some(x) = args.name { builder.add_name(x); }
-    if let Some(x) = args.principal { builder.add_principal(x); }
-    if let Some(x) = args.address { builder.add_address(x); }
-    builder.add_shard(args.shard);
-    builder.add_is_kafka(args.is_kafka);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        ClientConnection { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ClientConnectionArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<ClientConnection<'bldr>> {
+        let mut builder = ClientConnectionBuilder::new(_fbb);
+        builder.add_bytes_out(args.bytes_out);
+        builder.add_bytes_in(args.bytes_in);
+        builder.add_age_ms(args.age_ms);
+        if let Some(x) = args.software { builder.add_software(x); }
+        if let Some(x) = args.name { builder.add_name(x); }
+        if let Some(x) = args.principal { builder.add_principal(x); }
+        if let Some(x) = args.address { builder.add_address(x); }
+        builder.add_shard(args.shard);
+        builder.add_is_kafka(args.is_kafka);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn shard(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(ClientConnection::VT_SHARD, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn address(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_ADDRESS, None)}
-  }
-  #[inline]
-  pub fn principal(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_PRINCIPAL, None)}
-  }
-  #[inline]
-  pub fn is_kafka(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(ClientConnection::VT_IS_KAFKA, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn software(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_SOFTWARE, None)}
-  }
-  #[inline]
-  pub fn age_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(ClientConnection::VT_AGE_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes_in(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(ClientConnection::VT_BYTES_IN, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes_out(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(ClientConnection::VT_BYTES_OUT, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn shard(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(ClientConnection::VT_SHARD, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn address(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_ADDRESS, None)}
+    }
+
+    #[inline]
+    pub fn principal(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_PRINCIPAL, None)}
+    }
+
+    #[inline]
+    pub fn is_kafka(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(ClientConnection::VT_IS_KAFKA, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn software(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(ClientConnection::VT_SOFTWARE, None)}
+    }
+
+    #[inline]
+    pub fn age_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(ClientConnection::VT_AGE_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes_in(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(ClientConnection::VT_BYTES_IN, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes_out(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(ClientConnection::VT_BYTES_OUT, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for ClientConnection<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u16>("shard", Self::VT_SHARD, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
-     .visit_field::<bool>("is_kafka", Self::VT_IS_KAFKA, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("software", Self::VT_SOFTWARE, false)?
-     .visit_field::<u64>("age_ms", Self::VT_AGE_MS, false)?
-     .visit_field::<u64>("bytes_in", Self::VT_BYTES_IN, false)?
-     .visit_field::<u64>("bytes_out", Self::VT_BYTES_OUT, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u16>("shard", Self::VT_SHARD, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("principal", Self::VT_PRINCIPAL, false)?
+            .visit_field::<bool>("is_kafka", Self::VT_IS_KAFKA, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("software", Self::VT_SOFTWARE, false)?
+            .visit_field::<u64>("age_ms", Self::VT_AGE_MS, false)?
+            .visit_field::<u64>("bytes_in", Self::VT_BYTES_IN, false)?
+            .visit_field::<u64>("bytes_out", Self::VT_BYTES_OUT, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ClientConnectionArgs<'a> {
     pub shard: u16,
     pub address: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -582,237 +630,262 @@ pub struct ClientConnectionArgs<'a> {
     pub bytes_in: u64,
     pub bytes_out: u64,
 }
+
 impl<'a> Default for ClientConnectionArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    ClientConnectionArgs {
-      shard: 0,
-      address: None,
-      principal: None,
-      is_kafka: false,
-      name: None,
-      software: None,
-      age_ms: 0,
-      bytes_in: 0,
-      bytes_out: 0,
+    #[inline]
+    fn default() -> Self {
+        ClientConnectionArgs {
+            shard: 0,
+            address: None,
+            principal: None,
+            is_kafka: false,
+            name: None,
+            software: None,
+            age_ms: 0,
+            bytes_in: 0,
+            bytes_out: 0,
+        }
     }
-  }
 }
 
 pub struct ClientConnectionBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClientConnectionBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_shard(&mut self, shard: u16) {
-    self.fbb_.push_slot::<u16>(ClientConnection::VT_SHARD, shard, 0);
-  }
-  #[inline]
-  pub fn add_address(&mut self, address: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_ADDRESS, address);
-  }
-  #[inline]
-  pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_PRINCIPAL, principal);
-  }
-  #[inline]
-  pub fn add_is_kafka(&mut self, is_kafka: bool) {
-    self.fbb_.push_slot::<bool>(ClientConnection::VT_IS_KAFKA, is_kafka, false);
-  }
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_software(&mut self, software: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_SOFTWARE, software);
-  }
-  #[inline]
-  pub fn add_age_ms(&mut self, age_ms: u64) {
-    self.fbb_.push_slot::<u64>(ClientConnection::VT_AGE_MS, age_ms, 0);
-  }
-  #[inline]
-  pub fn add_bytes_in(&mut self, bytes_in: u64) {
-    self.fbb_.push_slot::<u64>(ClientConnection::VT_BYTES_IN, bytes_in, 0);
-  }
-  #[inline]
-  pub fn add_bytes_out(&mut self, bytes_out: u64) {
-    self.fbb_.push_slot::<u64>(ClientConnection::VT_BYTES_OUT, bytes_out, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientConnectionBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ClientConnectionBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_shard(&mut self, shard: u16) {
+        self.fbb_.push_slot::<u16>(ClientConnection::VT_SHARD, shard, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<ClientConnection<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_address(&mut self, address: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_ADDRESS, address);
+    }
+
+    #[inline]
+    pub fn add_principal(&mut self, principal: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_PRINCIPAL, principal);
+    }
+
+    #[inline]
+    pub fn add_is_kafka(&mut self, is_kafka: bool) {
+        self.fbb_.push_slot::<bool>(ClientConnection::VT_IS_KAFKA, is_kafka, false);
+    }
+
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_NAME, name);
+    }
+
+    #[inline]
+    pub fn add_software(&mut self, software: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientConnection::VT_SOFTWARE, software);
+    }
+
+    #[inline]
+    pub fn add_age_ms(&mut self, age_ms: u64) {
+        self.fbb_.push_slot::<u64>(ClientConnection::VT_AGE_MS, age_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_bytes_in(&mut self, bytes_in: u64) {
+        self.fbb_.push_slot::<u64>(ClientConnection::VT_BYTES_IN, bytes_in, 0);
+    }
+
+    #[inline]
+    pub fn add_bytes_out(&mut self, bytes_out: u64) {
+        self.fbb_.push_slot::<u64>(ClientConnection::VT_BYTES_OUT, bytes_out, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientConnectionBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ClientConnectionBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<ClientConnection<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for ClientConnection<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("ClientConnection");
-      ds.field("shard", &self.shard());
-      ds.field("address", &self.address());
-      ds.field("principal", &self.principal());
-      ds.field("is_kafka", &self.is_kafka());
-      ds.field("name", &self.name());
-      ds.field("software", &self.software());
-      ds.field("age_ms", &self.age_ms());
-      ds.field("bytes_in", &self.bytes_in());
-      ds.field("bytes_out", &self.bytes_out());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("ClientConnection");
+        ds.field("shard", &self.shard());
+        ds.field("address", &self.address());
+        ds.field("principal", &self.principal());
+        ds.field("is_kafka", &self.is_kafka());
+        ds.field("name", &self.name());
+        ds.field("software", &self.software());
+        ds.field("age_ms", &self.age_ms());
+        ds.field("bytes_in", &self.bytes_in());
+        ds.field("bytes_out", &self.bytes_out());
+        ds.finish()
+    }
 }
-pub enum AccountUseOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum AccountUseOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct AccountUse<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for AccountUse<'a> {
-  type Inner = AccountUse<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = AccountUse<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> AccountUse<'a> {
-  pub const VT_ACCOUNT: ::flatbuffers::VOffsetT = 4;
-  pub const VT_SHARE_PERCENT: ::flatbuffers::VOffsetT = 6;
-  pub const VT_WORK_PERCENT: ::flatbuffers::VOffsetT = 8;
-  pub const VT_CONNECTIONS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_REQUEST_BYTES: ::flatbuffers::VOffsetT = 12;
-  pub const VT_REPLY_BYTES: ::flatbuffers::VOffsetT = 14;
-  pub const VT_SESSION_BYTES: ::flatbuffers::VOffsetT = 16;
-  pub const VT_GROUP_BYTES: ::flatbuffers::VOffsetT = 18;
-  pub const VT_QUEUE_BYTES: ::flatbuffers::VOffsetT = 20;
-  pub const VT_TRANSACTION_BYTES: ::flatbuffers::VOffsetT = 22;
+    pub const VT_ACCOUNT: ::flatbuffers::VOffsetT = 4;
+    pub const VT_SHARE_PERCENT: ::flatbuffers::VOffsetT = 6;
+    pub const VT_WORK_PERCENT: ::flatbuffers::VOffsetT = 8;
+    pub const VT_CONNECTIONS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_REQUEST_BYTES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_REPLY_BYTES: ::flatbuffers::VOffsetT = 14;
+    pub const VT_SESSION_BYTES: ::flatbuffers::VOffsetT = 16;
+    pub const VT_GROUP_BYTES: ::flatbuffers::VOffsetT = 18;
+    pub const VT_QUEUE_BYTES: ::flatbuffers::VOffsetT = 20;
+    pub const VT_TRANSACTION_BYTES: ::flatbuffers::VOffsetT = 22;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    AccountUse { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args AccountUseArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<AccountUse<'bldr>> {
-    let mut builder = AccountUseBuilder::new(_fbb);
-    builder.add_transaction_bytes(args.transaction_bytes);
-    builder.add_queue_bytes(args.queue_bytes);
-    builder.add_group_bytes(args.group_bytes);
-    builder.add_session_bytes(args.session_bytes);
-    builder.add_reply_bytes(args.reply_bytes);
-    builder.add_request_bytes(args.request_bytes);
-    builder.add_connections(args.connections);
-    builder.add_work_percent(args.work_percent);
-    if let Some(x) = args.account { builder.add_account(x); }
-    builder.add_share_percent(args.share_percent);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        AccountUse { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args AccountUseArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<AccountUse<'bldr>> {
+        let mut builder = AccountUseBuilder::new(_fbb);
+        builder.add_transaction_bytes(args.transaction_bytes);
+        builder.add_queue_bytes(args.queue_bytes);
+        builder.add_group_bytes(args.group_bytes);
+        builder.add_session_bytes(args.session_bytes);
+        builder.add_reply_bytes(args.reply_bytes);
+        builder.add_request_bytes(args.request_bytes);
+        builder.add_connections(args.connections);
+        builder.add_work_percent(args.work_percent);
+        if let Some(x) = args.account { builder.add_account(x); }
+        builder.add_share_percent(args.share_percent);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn account(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccountUse::VT_ACCOUNT, None)}
-  }
-  #[inline]
-  pub fn share_percent(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(AccountUse::VT_SHARE_PERCENT, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn work_percent(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(AccountUse::VT_WORK_PERCENT, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn connections(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccountUse::VT_CONNECTIONS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn request_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccountUse::VT_REQUEST_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn reply_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccountUse::VT_REPLY_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn session_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccountUse::VT_SESSION_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn group_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccountUse::VT_GROUP_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn queue_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccountUse::VT_QUEUE_BYTES, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn transaction_bytes(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(AccountUse::VT_TRANSACTION_BYTES, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn account(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(AccountUse::VT_ACCOUNT, None)}
+    }
+
+    #[inline]
+    pub fn share_percent(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(AccountUse::VT_SHARE_PERCENT, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn work_percent(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(AccountUse::VT_WORK_PERCENT, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn connections(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccountUse::VT_CONNECTIONS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn request_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccountUse::VT_REQUEST_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn reply_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccountUse::VT_REPLY_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn session_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccountUse::VT_SESSION_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn group_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccountUse::VT_GROUP_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn queue_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccountUse::VT_QUEUE_BYTES, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn transaction_bytes(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(AccountUse::VT_TRANSACTION_BYTES, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for AccountUse<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("account", Self::VT_ACCOUNT, false)?
-     .visit_field::<u8>("share_percent", Self::VT_SHARE_PERCENT, false)?
-     .visit_field::<u32>("work_percent", Self::VT_WORK_PERCENT, false)?
-     .visit_field::<u64>("connections", Self::VT_CONNECTIONS, false)?
-     .visit_field::<u64>("request_bytes", Self::VT_REQUEST_BYTES, false)?
-     .visit_field::<u64>("reply_bytes", Self::VT_REPLY_BYTES, false)?
-     .visit_field::<u64>("session_bytes", Self::VT_SESSION_BYTES, false)?
-     .visit_field::<u64>("group_bytes", Self::VT_GROUP_BYTES, false)?
-     .visit_field::<u64>("queue_bytes", Self::VT_QUEUE_BYTES, false)?
-     .visit_field::<u64>("transaction_bytes", Self::VT_TRANSACTION_BYTES, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("account", Self::VT_ACCOUNT, false)?
+            .visit_field::<u8>("share_percent", Self::VT_SHARE_PERCENT, false)?
+            .visit_field::<u32>("work_percent", Self::VT_WORK_PERCENT, false)?
+            .visit_field::<u64>("connections", Self::VT_CONNECTIONS, false)?
+            .visit_field::<u64>("request_bytes", Self::VT_REQUEST_BYTES, false)?
+            .visit_field::<u64>("reply_bytes", Self::VT_REPLY_BYTES, false)?
+            .visit_field::<u64>("session_bytes", Self::VT_SESSION_BYTES, false)?
+            .visit_field::<u64>("group_bytes", Self::VT_GROUP_BYTES, false)?
+            .visit_field::<u64>("queue_bytes", Self::VT_QUEUE_BYTES, false)?
+            .visit_field::<u64>("transaction_bytes", Self::VT_TRANSACTION_BYTES, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct AccountUseArgs<'a> {
     pub account: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub share_percent: u8,
@@ -825,227 +898,252 @@ pub struct AccountUseArgs<'a> {
     pub queue_bytes: u64,
     pub transaction_bytes: u64,
 }
+
 impl<'a> Default for AccountUseArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    AccountUseArgs {
-      account: None,
-      share_percent: 0,
-      work_percent: 0,
-      connections: 0,
-      request_bytes: 0,
-      reply_bytes: 0,
-      session_bytes: 0,
-      group_bytes: 0,
-      queue_bytes: 0,
-      transaction_bytes: 0,
+    #[inline]
+    fn default() -> Self {
+        AccountUseArgs {
+            account: None,
+            share_percent: 0,
+            work_percent: 0,
+            connections: 0,
+            request_bytes: 0,
+            reply_bytes: 0,
+            session_bytes: 0,
+            group_bytes: 0,
+            queue_bytes: 0,
+            transaction_bytes: 0,
+        }
     }
-  }
 }
 
 pub struct AccountUseBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> AccountUseBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_account(&mut self, account: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccountUse::VT_ACCOUNT, account);
-  }
-  #[inline]
-  pub fn add_share_percent(&mut self, share_percent: u8) {
-    self.fbb_.push_slot::<u8>(AccountUse::VT_SHARE_PERCENT, share_percent, 0);
-  }
-  #[inline]
-  pub fn add_work_percent(&mut self, work_percent: u32) {
-    self.fbb_.push_slot::<u32>(AccountUse::VT_WORK_PERCENT, work_percent, 0);
-  }
-  #[inline]
-  pub fn add_connections(&mut self, connections: u64) {
-    self.fbb_.push_slot::<u64>(AccountUse::VT_CONNECTIONS, connections, 0);
-  }
-  #[inline]
-  pub fn add_request_bytes(&mut self, request_bytes: u64) {
-    self.fbb_.push_slot::<u64>(AccountUse::VT_REQUEST_BYTES, request_bytes, 0);
-  }
-  #[inline]
-  pub fn add_reply_bytes(&mut self, reply_bytes: u64) {
-    self.fbb_.push_slot::<u64>(AccountUse::VT_REPLY_BYTES, reply_bytes, 0);
-  }
-  #[inline]
-  pub fn add_session_bytes(&mut self, session_bytes: u64) {
-    self.fbb_.push_slot::<u64>(AccountUse::VT_SESSION_BYTES, session_bytes, 0);
-  }
-  #[inline]
-  pub fn add_group_bytes(&mut self, group_bytes: u64) {
-    self.fbb_.push_slot::<u64>(AccountUse::VT_GROUP_BYTES, group_bytes, 0);
-  }
-  #[inline]
-  pub fn add_queue_bytes(&mut self, queue_bytes: u64) {
-    self.fbb_.push_slot::<u64>(AccountUse::VT_QUEUE_BYTES, queue_bytes, 0);
-  }
-  #[inline]
-  pub fn add_transaction_bytes(&mut self, transaction_bytes: u64) {
-    self.fbb_.push_slot::<u64>(AccountUse::VT_TRANSACTION_BYTES, transaction_bytes, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccountUseBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    AccountUseBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_account(&mut self, account: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(AccountUse::VT_ACCOUNT, account);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<AccountUse<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_share_percent(&mut self, share_percent: u8) {
+        self.fbb_.push_slot::<u8>(AccountUse::VT_SHARE_PERCENT, share_percent, 0);
+    }
+
+    #[inline]
+    pub fn add_work_percent(&mut self, work_percent: u32) {
+        self.fbb_.push_slot::<u32>(AccountUse::VT_WORK_PERCENT, work_percent, 0);
+    }
+
+    #[inline]
+    pub fn add_connections(&mut self, connections: u64) {
+        self.fbb_.push_slot::<u64>(AccountUse::VT_CONNECTIONS, connections, 0);
+    }
+
+    #[inline]
+    pub fn add_request_bytes(&mut self, request_bytes: u64) {
+        self.fbb_.push_slot::<u64>(AccountUse::VT_REQUEST_BYTES, request_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_reply_bytes(&mut self, reply_bytes: u64) {
+        self.fbb_.push_slot::<u64>(AccountUse::VT_REPLY_BYTES, reply_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_session_bytes(&mut self, session_bytes: u64) {
+        self.fbb_.push_slot::<u64>(AccountUse::VT_SESSION_BYTES, session_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_group_bytes(&mut self, group_bytes: u64) {
+        self.fbb_.push_slot::<u64>(AccountUse::VT_GROUP_BYTES, group_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_queue_bytes(&mut self, queue_bytes: u64) {
+        self.fbb_.push_slot::<u64>(AccountUse::VT_QUEUE_BYTES, queue_bytes, 0);
+    }
+
+    #[inline]
+    pub fn add_transaction_bytes(&mut self, transaction_bytes: u64) {
+        self.fbb_.push_slot::<u64>(AccountUse::VT_TRANSACTION_BYTES, transaction_bytes, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> AccountUseBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        AccountUseBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<AccountUse<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for AccountUse<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("AccountUse");
-      ds.field("account", &self.account());
-      ds.field("share_percent", &self.share_percent());
-      ds.field("work_percent", &self.work_percent());
-      ds.field("connections", &self.connections());
-      ds.field("request_bytes", &self.request_bytes());
-      ds.field("reply_bytes", &self.reply_bytes());
-      ds.field("session_bytes", &self.session_bytes());
-      ds.field("group_bytes", &self.group_bytes());
-      ds.field("queue_bytes", &self.queue_bytes());
-      ds.field("transaction_bytes", &self.transaction_bytes());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("AccountUse");
+        ds.field("account", &self.account());
+        ds.field("share_percent", &self.share_percent());
+        ds.field("work_percent", &self.work_percent());
+        ds.field("connections", &self.connections());
+        ds.field("request_bytes", &self.request_bytes());
+        ds.field("reply_bytes", &self.reply_bytes());
+        ds.field("session_bytes", &self.session_bytes());
+        ds.field("group_bytes", &self.group_bytes());
+        ds.field("queue_bytes", &self.queue_bytes());
+        ds.field("transaction_bytes", &self.transaction_bytes());
+        ds.finish()
+    }
 }
-pub enum ClientListReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum ClientListReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct ClientListReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for ClientListReply<'a> {
-  type Inner = ClientListReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = ClientListReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> ClientListReply<'a> {
-  pub const VT_TOTAL: ::flatbuffers::VOffsetT = 4;
-  pub const VT_CONNECTIONS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ACCOUNTS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_TOTAL: ::flatbuffers::VOffsetT = 4;
+    pub const VT_CONNECTIONS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ACCOUNTS: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    ClientListReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ClientListReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<ClientListReply<'bldr>> {
-    let mut builder = ClientListReplyBuilder::new(_fbb);
-    if let Some(x) = args.accounts { builder.add_accounts(x); }
-    if let Some(x) = args.connections { builder.add_connections(x); }
-    builder.add_total(args.total);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        ClientListReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ClientListReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<ClientListReply<'bldr>> {
+        let mut builder = ClientListReplyBuilder::new(_fbb);
+        if let Some(x) = args.accounts { builder.add_accounts(x); }
+        if let Some(x) = args.connections { builder.add_connections(x); }
+        builder.add_total(args.total);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn total(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(ClientListReply::VT_TOTAL, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn connections(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection>>>>(ClientListReply::VT_CONNECTIONS, None)}
-  }
-  #[inline]
-  pub fn accounts(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccountUse<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccountUse>>>>(ClientListReply::VT_ACCOUNTS, None)}
-  }
+    #[inline]
+    pub fn total(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(ClientListReply::VT_TOTAL, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn connections(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection>>>>(ClientListReply::VT_CONNECTIONS, None)}
+    }
+
+    #[inline]
+    pub fn accounts(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccountUse<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccountUse>>>>(ClientListReply::VT_ACCOUNTS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for ClientListReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("total", Self::VT_TOTAL, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ClientConnection>>>>("connections", Self::VT_CONNECTIONS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccountUse>>>>("accounts", Self::VT_ACCOUNTS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("total", Self::VT_TOTAL, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<ClientConnection>>>>("connections", Self::VT_CONNECTIONS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<AccountUse>>>>("accounts", Self::VT_ACCOUNTS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ClientListReplyArgs<'a> {
     pub total: u32,
     pub connections: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<ClientConnection<'a>>>>>,
     pub accounts: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<AccountUse<'a>>>>>,
 }
+
 impl<'a> Default for ClientListReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    ClientListReplyArgs {
-      total: 0,
-      connections: None,
-      accounts: None,
+    #[inline]
+    fn default() -> Self {
+        ClientListReplyArgs {
+            total: 0,
+            connections: None,
+            accounts: None,
+        }
     }
-  }
 }
 
 pub struct ClientListReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ClientListReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_total(&mut self, total: u32) {
-    self.fbb_.push_slot::<u32>(ClientListReply::VT_TOTAL, total, 0);
-  }
-  #[inline]
-  pub fn add_connections(&mut self, connections: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ClientConnection<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientListReply::VT_CONNECTIONS, connections);
-  }
-  #[inline]
-  pub fn add_accounts(&mut self, accounts: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccountUse<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientListReply::VT_ACCOUNTS, accounts);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientListReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ClientListReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_total(&mut self, total: u32) {
+        self.fbb_.push_slot::<u32>(ClientListReply::VT_TOTAL, total, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<ClientListReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_connections(&mut self, connections: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<ClientConnection<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientListReply::VT_CONNECTIONS, connections);
+    }
+
+    #[inline]
+    pub fn add_accounts(&mut self, accounts: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<AccountUse<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(ClientListReply::VT_ACCOUNTS, accounts);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ClientListReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ClientListReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<ClientListReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for ClientListReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("ClientListReply");
-      ds.field("total", &self.total());
-      ds.field("connections", &self.connections());
-      ds.field("accounts", &self.accounts());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("ClientListReply");
+        ds.field("total", &self.total());
+        ds.field("connections", &self.connections());
+        ds.field("accounts", &self.accounts());
+        ds.finish()
+    }
 }

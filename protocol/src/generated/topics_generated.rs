@@ -2,51 +2,59 @@
 // @generated
 extern crate alloc;
 
-
 // struct PartitionPlace, aligned to 8
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
 pub struct PartitionPlace(pub [u8; 24]);
-impl Default for PartitionPlace { 
-  fn default() -> Self { 
-    Self([0; 24])
-  }
+
+impl Default for PartitionPlace {
+    fn default() -> Self {
+        Self([0; 24])
+    }
 }
+
 impl ::core::fmt::Debug for PartitionPlace {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
-    f.debug_struct("PartitionPlace")
-      .field("epoch", &self.epoch())
-      .field("partition", &self.partition())
-      .field("lane", &self.lane())
-      .field("broker", &self.broker())
-      .field("shard", &self.shard())
-      .field("reserved", &self.reserved())
-      .finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+        f.debug_struct("PartitionPlace")
+            .field("epoch", &self.epoch())
+            .field("partition", &self.partition())
+            .field("lane", &self.lane())
+            .field("broker", &self.broker())
+            .field("shard", &self.shard())
+            .field("reserved", &self.reserved())
+            .finish()
+    }
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for PartitionPlace {}
+
 impl<'a> ::flatbuffers::Follow<'a> for PartitionPlace {
-  type Inner = &'a PartitionPlace;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { <&'a PartitionPlace>::follow(buf, loc) }
-  }
+    type Inner = &'a PartitionPlace;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { <&'a PartitionPlace>::follow(buf, loc) }
+    }
 }
+
 impl<'a> ::flatbuffers::Follow<'a> for &'a PartitionPlace {
-  type Inner = &'a PartitionPlace;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { ::flatbuffers::follow_cast_ref::<PartitionPlace>(buf, loc) }
-  }
+    type Inner = &'a PartitionPlace;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { ::flatbuffers::follow_cast_ref::<PartitionPlace>(buf, loc) }
+    }
 }
+
 impl<'b> ::flatbuffers::Push for PartitionPlace {
     type Output = PartitionPlace;
+
     #[inline]
     unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
         let src = unsafe { ::core::slice::from_raw_parts(self as *const PartitionPlace as *const u8, <Self as ::flatbuffers::Push>::size()) };
         dst.copy_from_slice(src);
     }
+
     #[inline]
     fn alignment() -> ::flatbuffers::PushAlignment {
         ::flatbuffers::PushAlignment::new(8)
@@ -54,207 +62,207 @@ impl<'b> ::flatbuffers::Push for PartitionPlace {
 }
 
 impl<'a> ::flatbuffers::Verifiable for PartitionPlace {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.in_buffer::<Self>(pos)
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.in_buffer::<Self>(pos)
+    }
 }
 
 impl<'a> PartitionPlace {
-  #[allow(clippy::too_many_arguments)]
-  pub fn new(
-    epoch: u64,
-    partition: u32,
-    lane: u32,
-    broker: u32,
-    shard: u16,
-    reserved: u16,
-  ) -> Self {
-    let mut s = Self([0; 24]);
-    s.set_epoch(epoch);
-    s.set_partition(partition);
-    s.set_lane(lane);
-    s.set_broker(broker);
-    s.set_shard(shard);
-    s.set_reserved(reserved);
-    s
-  }
-
-  pub fn epoch(&self) -> u64 {
-    let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[0..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_epoch(&mut self, x: u64) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[0..].as_mut_ptr(),
-        ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    #[allow(clippy::too_many_arguments)]
+    pub fn new(
+        epoch: u64,
+        partition: u32,
+        lane: u32,
+        broker: u32,
+        shard: u16,
+        reserved: u16,
+    ) -> Self {
+        let mut s = Self([0; 24]);
+        s.set_epoch(epoch);
+        s.set_partition(partition);
+        s.set_lane(lane);
+        s.set_broker(broker);
+        s.set_shard(shard);
+        s.set_reserved(reserved);
+        s
     }
-  }
 
-  pub fn partition(&self) -> u32 {
-    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[8..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_partition(&mut self, x: u32) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[8..].as_mut_ptr(),
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn epoch(&self) -> u64 {
+        let mut mem = ::core::mem::MaybeUninit::<<u64 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[0..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
 
-  pub fn lane(&self) -> u32 {
-    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[12..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_lane(&mut self, x: u32) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[12..].as_mut_ptr(),
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn set_epoch(&mut self, x: u64) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[0..].as_mut_ptr(),
+                ::core::mem::size_of::<<u64 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
     }
-  }
 
-  pub fn broker(&self) -> u32 {
-    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[16..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_broker(&mut self, x: u32) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[16..].as_mut_ptr(),
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn partition(&self) -> u32 {
+        let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[8..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
 
-  pub fn shard(&self) -> u16 {
-    let mut mem = ::core::mem::MaybeUninit::<<u16 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[20..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u16 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_shard(&mut self, x: u16) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[20..].as_mut_ptr(),
-        ::core::mem::size_of::<<u16 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn set_partition(&mut self, x: u32) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[8..].as_mut_ptr(),
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
     }
-  }
 
-  pub fn reserved(&self) -> u16 {
-    let mut mem = ::core::mem::MaybeUninit::<<u16 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[22..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u16 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_reserved(&mut self, x: u16) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[22..].as_mut_ptr(),
-        ::core::mem::size_of::<<u16 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn lane(&self) -> u32 {
+        let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[12..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
+
+    pub fn set_lane(&mut self, x: u32) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[12..].as_mut_ptr(),
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn broker(&self) -> u32 {
+        let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[16..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_broker(&mut self, x: u32) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[16..].as_mut_ptr(),
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn shard(&self) -> u16 {
+        let mut mem = ::core::mem::MaybeUninit::<<u16 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[20..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u16 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_shard(&mut self, x: u16) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[20..].as_mut_ptr(),
+                ::core::mem::size_of::<<u16 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn reserved(&self) -> u16 {
+        let mut mem = ::core::mem::MaybeUninit::<<u16 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[22..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u16 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_reserved(&mut self, x: u16) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[22..].as_mut_ptr(),
+                ::core::mem::size_of::<<u16 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
 
 }
 
@@ -262,42 +270,51 @@ impl<'a> PartitionPlace {
 #[repr(transparent)]
 #[derive(Clone, Copy, PartialEq)]
 pub struct ReplicaPlace(pub [u8; 8]);
-impl Default for ReplicaPlace { 
-  fn default() -> Self { 
-    Self([0; 8])
-  }
+
+impl Default for ReplicaPlace {
+    fn default() -> Self {
+        Self([0; 8])
+    }
 }
+
 impl ::core::fmt::Debug for ReplicaPlace {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
-    f.debug_struct("ReplicaPlace")
-      .field("lane", &self.lane())
-      .field("broker", &self.broker())
-      .finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter) -> ::core::fmt::Result {
+        f.debug_struct("ReplicaPlace")
+            .field("lane", &self.lane())
+            .field("broker", &self.broker())
+            .finish()
+    }
 }
 
 impl ::flatbuffers::SimpleToVerifyInSlice for ReplicaPlace {}
+
 impl<'a> ::flatbuffers::Follow<'a> for ReplicaPlace {
-  type Inner = &'a ReplicaPlace;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { <&'a ReplicaPlace>::follow(buf, loc) }
-  }
+    type Inner = &'a ReplicaPlace;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { <&'a ReplicaPlace>::follow(buf, loc) }
+    }
 }
+
 impl<'a> ::flatbuffers::Follow<'a> for &'a ReplicaPlace {
-  type Inner = &'a ReplicaPlace;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    unsafe { ::flatbuffers::follow_cast_ref::<ReplicaPlace>(buf, loc) }
-  }
+    type Inner = &'a ReplicaPlace;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        unsafe { ::flatbuffers::follow_cast_ref::<ReplicaPlace>(buf, loc) }
+    }
 }
+
 impl<'b> ::flatbuffers::Push for ReplicaPlace {
     type Output = ReplicaPlace;
+
     #[inline]
     unsafe fn push(&self, dst: &mut [u8], _written_len: usize) {
         let src = unsafe { ::core::slice::from_raw_parts(self as *const ReplicaPlace as *const u8, <Self as ::flatbuffers::Push>::size()) };
         dst.copy_from_slice(src);
     }
+
     #[inline]
     fn alignment() -> ::flatbuffers::PushAlignment {
         ::flatbuffers::PushAlignment::new(4)
@@ -305,486 +322,522 @@ impl<'b> ::flatbuffers::Push for ReplicaPlace {
 }
 
 impl<'a> ::flatbuffers::Verifiable for ReplicaPlace {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.in_buffer::<Self>(pos)
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.in_buffer::<Self>(pos)
+    }
 }
 
 impl<'a> ReplicaPlace {
-  #[allow(clippy::too_many_arguments)]
-  pub fn new(
-    lane: u32,
-    broker: u32,
-  ) -> Self {
-    let mut s = Self([0; 8]);
-    s.set_lane(lane);
-    s.set_broker(broker);
-    s
-  }
-
-  pub fn lane(&self) -> u32 {
-    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[0..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_lane(&mut self, x: u32) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[0..].as_mut_ptr(),
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    #[allow(clippy::too_many_arguments)]
+    pub fn new(
+        lane: u32,
+        broker: u32,
+    ) -> Self {
+        let mut s = Self([0; 8]);
+        s.set_lane(lane);
+        s.set_broker(broker);
+        s
     }
-  }
 
-  pub fn broker(&self) -> u32 {
-    let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    ::flatbuffers::EndianScalar::from_little_endian(unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        self.0[4..].as_ptr(),
-        mem.as_mut_ptr() as *mut u8,
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
-      mem.assume_init()
-    })
-  }
-
-  pub fn set_broker(&mut self, x: u32) {
-    let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
-    // Safety:
-    // Created from a valid Table for this object
-    // Which contains a valid value in this slot
-    unsafe {
-      ::core::ptr::copy_nonoverlapping(
-        &x_le as *const _ as *const u8,
-        self.0[4..].as_mut_ptr(),
-        ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
-      );
+    pub fn lane(&self) -> u32 {
+        let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[0..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
     }
-  }
+
+    pub fn set_lane(&mut self, x: u32) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[0..].as_mut_ptr(),
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
+
+    pub fn broker(&self) -> u32 {
+        let mut mem = ::core::mem::MaybeUninit::<<u32 as ::flatbuffers::EndianScalar>::Scalar>::uninit();
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        ::flatbuffers::EndianScalar::from_little_endian(unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                self.0[4..].as_ptr(),
+                mem.as_mut_ptr() as *mut u8,
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+            mem.assume_init()
+        })
+    }
+
+    pub fn set_broker(&mut self, x: u32) {
+        let x_le = ::flatbuffers::EndianScalar::to_little_endian(x);
+        // Safety:
+        // Created from a valid Table for this object
+        // Which contains a valid value in this slot
+        unsafe {
+            ::core::ptr::copy_nonoverlapping(
+                &x_le as *const _ as *const u8,
+                self.0[4..].as_mut_ptr(),
+                ::core::mem::size_of::<<u32 as ::flatbuffers::EndianScalar>::Scalar>(),
+            );
+        }
+    }
 
 }
 
 pub enum CleanupOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct Cleanup<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Cleanup<'a> {
-  type Inner = Cleanup<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Cleanup<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Cleanup<'a> {
-  pub const VT_POLICY: ::flatbuffers::VOffsetT = 4;
-  pub const VT_LAG_MS_MIN: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LAG_MS_MAX: ::flatbuffers::VOffsetT = 8;
-  pub const VT_TOMBSTONE_MS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_POLICY: ::flatbuffers::VOffsetT = 4;
+    pub const VT_LAG_MS_MIN: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LAG_MS_MAX: ::flatbuffers::VOffsetT = 8;
+    pub const VT_TOMBSTONE_MS: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Cleanup { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args CleanupArgs
-  ) -> ::flatbuffers::WIPOffset<Cleanup<'bldr>> {
-    let mut builder = CleanupBuilder::new(_fbb);
-    if let Some(x) = args.tombstone_ms { builder.add_tombstone_ms(x); }
-    if let Some(x) = args.lag_ms_max { builder.add_lag_ms_max(x); }
-    if let Some(x) = args.lag_ms_min { builder.add_lag_ms_min(x); }
-    if let Some(x) = args.policy { builder.add_policy(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Cleanup { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args CleanupArgs
+    ) -> ::flatbuffers::WIPOffset<Cleanup<'bldr>> {
+        let mut builder = CleanupBuilder::new(_fbb);
+        if let Some(x) = args.tombstone_ms { builder.add_tombstone_ms(x); }
+        if let Some(x) = args.lag_ms_max { builder.add_lag_ms_max(x); }
+        if let Some(x) = args.lag_ms_min { builder.add_lag_ms_min(x); }
+        if let Some(x) = args.policy { builder.add_policy(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn policy(&self) -> Option<u8> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(Cleanup::VT_POLICY, None)}
-  }
-  #[inline]
-  pub fn lag_ms_min(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(Cleanup::VT_LAG_MS_MIN, None)}
-  }
-  #[inline]
-  pub fn lag_ms_max(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(Cleanup::VT_LAG_MS_MAX, None)}
-  }
-  #[inline]
-  pub fn tombstone_ms(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(Cleanup::VT_TOMBSTONE_MS, None)}
-  }
+    #[inline]
+    pub fn policy(&self) -> Option<u8> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(Cleanup::VT_POLICY, None)}
+    }
+
+    #[inline]
+    pub fn lag_ms_min(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(Cleanup::VT_LAG_MS_MIN, None)}
+    }
+
+    #[inline]
+    pub fn lag_ms_max(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(Cleanup::VT_LAG_MS_MAX, None)}
+    }
+
+    #[inline]
+    pub fn tombstone_ms(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(Cleanup::VT_TOMBSTONE_MS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Cleanup<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u8>("policy", Self::VT_POLICY, false)?
-     .visit_field::<u64>("lag_ms_min", Self::VT_LAG_MS_MIN, false)?
-     .visit_field::<u64>("lag_ms_max", Self::VT_LAG_MS_MAX, false)?
-     .visit_field::<u64>("tombstone_ms", Self::VT_TOMBSTONE_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u8>("policy", Self::VT_POLICY, false)?
+            .visit_field::<u64>("lag_ms_min", Self::VT_LAG_MS_MIN, false)?
+            .visit_field::<u64>("lag_ms_max", Self::VT_LAG_MS_MAX, false)?
+            .visit_field::<u64>("tombstone_ms", Self::VT_TOMBSTONE_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct CleanupArgs {
     pub policy: Option<u8>,
     pub lag_ms_min: Option<u64>,
     pub lag_ms_max: Option<u64>,
     pub tombstone_ms: Option<u64>,
 }
+
 impl<'a> Default for CleanupArgs {
-  #[inline]
-  fn default() -> Self {
-    CleanupArgs {
-      policy: None,
-      lag_ms_min: None,
-      lag_ms_max: None,
-      tombstone_ms: None,
+    #[inline]
+    fn default() -> Self {
+        CleanupArgs {
+            policy: None,
+            lag_ms_min: None,
+            lag_ms_max: None,
+            tombstone_ms: None,
+        }
     }
-  }
 }
 
 pub struct CleanupBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CleanupBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_policy(&mut self, policy: u8) {
-    self.fbb_.push_slot_always::<u8>(Cleanup::VT_POLICY, policy);
-  }
-  #[inline]
-  pub fn add_lag_ms_min(&mut self, lag_ms_min: u64) {
-    self.fbb_.push_slot_always::<u64>(Cleanup::VT_LAG_MS_MIN, lag_ms_min);
-  }
-  #[inline]
-  pub fn add_lag_ms_max(&mut self, lag_ms_max: u64) {
-    self.fbb_.push_slot_always::<u64>(Cleanup::VT_LAG_MS_MAX, lag_ms_max);
-  }
-  #[inline]
-  pub fn add_tombstone_ms(&mut self, tombstone_ms: u64) {
-    self.fbb_.push_slot_always::<u64>(Cleanup::VT_TOMBSTONE_MS, tombstone_ms);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CleanupBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    CleanupBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_policy(&mut self, policy: u8) {
+        self.fbb_.push_slot_always::<u8>(Cleanup::VT_POLICY, policy);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Cleanup<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_lag_ms_min(&mut self, lag_ms_min: u64) {
+        self.fbb_.push_slot_always::<u64>(Cleanup::VT_LAG_MS_MIN, lag_ms_min);
+    }
+
+    #[inline]
+    pub fn add_lag_ms_max(&mut self, lag_ms_max: u64) {
+        self.fbb_.push_slot_always::<u64>(Cleanup::VT_LAG_MS_MAX, lag_ms_max);
+    }
+
+    #[inline]
+    pub fn add_tombstone_ms(&mut self, tombstone_ms: u64) {
+        self.fbb_.push_slot_always::<u64>(Cleanup::VT_TOMBSTONE_MS, tombstone_ms);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CleanupBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        CleanupBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Cleanup<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Cleanup<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Cleanup");
-      ds.field("policy", &self.policy());
-      ds.field("lag_ms_min", &self.lag_ms_min());
-      ds.field("lag_ms_max", &self.lag_ms_max());
-      ds.field("tombstone_ms", &self.tombstone_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Cleanup");
+        ds.field("policy", &self.policy());
+        ds.field("lag_ms_min", &self.lag_ms_min());
+        ds.field("lag_ms_max", &self.lag_ms_max());
+        ds.field("tombstone_ms", &self.tombstone_ms());
+        ds.finish()
+    }
 }
-pub enum ConfigOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum ConfigOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct Config<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for Config<'a> {
-  type Inner = Config<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = Config<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> Config<'a> {
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_VALUE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ACTION: ::flatbuffers::VOffsetT = 8;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_VALUE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ACTION: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    Config { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args ConfigArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<Config<'bldr>> {
-    let mut builder = ConfigBuilder::new(_fbb);
-    if let Some(x) = args.value { builder.add_value(x); }
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.add_action(args.action);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        Config { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args ConfigArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<Config<'bldr>> {
+        let mut builder = ConfigBuilder::new(_fbb);
+        if let Some(x) = args.value { builder.add_value(x); }
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.add_action(args.action);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Config::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn value(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Config::VT_VALUE, None)}
-  }
-  #[inline]
-  pub fn action(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(Config::VT_ACTION, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Config::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn value(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(Config::VT_VALUE, None)}
+    }
+
+    #[inline]
+    pub fn action(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(Config::VT_ACTION, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Config<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("value", Self::VT_VALUE, false)?
-     .visit_field::<u8>("action", Self::VT_ACTION, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("value", Self::VT_VALUE, false)?
+            .visit_field::<u8>("action", Self::VT_ACTION, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct ConfigArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub value: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub action: u8,
 }
+
 impl<'a> Default for ConfigArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    ConfigArgs {
-      name: None,
-      value: None,
-      action: 0,
+    #[inline]
+    fn default() -> Self {
+        ConfigArgs {
+            name: None,
+            value: None,
+            action: 0,
+        }
     }
-  }
 }
 
 pub struct ConfigBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> ConfigBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Config::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_value(&mut self, value: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Config::VT_VALUE, value);
-  }
-  #[inline]
-  pub fn add_action(&mut self, action: u8) {
-    self.fbb_.push_slot::<u8>(Config::VT_ACTION, action, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ConfigBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    ConfigBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Config::VT_NAME, name);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<Config<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_value(&mut self, value: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(Config::VT_VALUE, value);
+    }
+
+    #[inline]
+    pub fn add_action(&mut self, action: u8) {
+        self.fbb_.push_slot::<u8>(Config::VT_ACTION, action, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> ConfigBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        ConfigBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<Config<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for Config<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("Config");
-      ds.field("name", &self.name());
-      ds.field("value", &self.value());
-      ds.field("action", &self.action());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("Config");
+        ds.field("name", &self.name());
+        ds.field("value", &self.value());
+        ds.field("action", &self.action());
+        ds.finish()
+    }
 }
-pub enum TopicCreateOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicCreateOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicCreate<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicCreate<'a> {
-  type Inner = TopicCreate<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicCreate<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicCreate<'a> {
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_RETENTION_MS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_RETENTION_BYTES: ::flatbuffers::VOffsetT = 12;
-  pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 16;
-  pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 18;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_RETENTION_MS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_RETENTION_BYTES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 16;
+    pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicCreate { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicCreateArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicCreate<'bldr>> {
-    let mut builder = TopicCreateBuilder::new(_fbb);
-    if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
-    if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
-    if let Some(x) = args.configs { builder.add_configs(x); }
-    if let Some(x) = args.cleanup { builder.add_cleanup(x); }
-    builder.add_timeout_ms(args.timeout_ms);
-    builder.add_partitions(args.partitions);
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.add_replicas(args.replicas);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicCreate { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicCreateArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicCreate<'bldr>> {
+        let mut builder = TopicCreateBuilder::new(_fbb);
+        if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
+        if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
+        if let Some(x) = args.configs { builder.add_configs(x); }
+        if let Some(x) = args.cleanup { builder.add_cleanup(x); }
+        builder.add_timeout_ms(args.timeout_ms);
+        builder.add_partitions(args.partitions);
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.add_replicas(args.replicas);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicCreate::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn partitions(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicCreate::VT_PARTITIONS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn replicas(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(TopicCreate::VT_REPLICAS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn retention_ms(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicCreate::VT_RETENTION_MS, None)}
-  }
-  #[inline]
-  pub fn retention_bytes(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicCreate::VT_RETENTION_BYTES, None)}
-  }
-  #[inline]
-  pub fn timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicCreate::VT_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn cleanup(&self) -> Option<Cleanup<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Cleanup>>(TopicCreate::VT_CLEANUP, None)}
-  }
-  #[inline]
-  pub fn configs(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicCreate::VT_CONFIGS, None)}
-  }
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicCreate::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn partitions(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicCreate::VT_PARTITIONS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replicas(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(TopicCreate::VT_REPLICAS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn retention_ms(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicCreate::VT_RETENTION_MS, None)}
+    }
+
+    #[inline]
+    pub fn retention_bytes(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicCreate::VT_RETENTION_BYTES, None)}
+    }
+
+    #[inline]
+    pub fn timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicCreate::VT_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn cleanup(&self) -> Option<Cleanup<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Cleanup>>(TopicCreate::VT_CLEANUP, None)}
+    }
+
+    #[inline]
+    pub fn configs(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicCreate::VT_CONFIGS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicCreate<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u32>("partitions", Self::VT_PARTITIONS, false)?
-     .visit_field::<u8>("replicas", Self::VT_REPLICAS, false)?
-     .visit_field::<u64>("retention_ms", Self::VT_RETENTION_MS, false)?
-     .visit_field::<u64>("retention_bytes", Self::VT_RETENTION_BYTES, false)?
-     .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<u32>("partitions", Self::VT_PARTITIONS, false)?
+            .visit_field::<u8>("replicas", Self::VT_REPLICAS, false)?
+            .visit_field::<u64>("retention_ms", Self::VT_RETENTION_MS, false)?
+            .visit_field::<u64>("retention_bytes", Self::VT_RETENTION_BYTES, false)?
+            .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicCreateArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub partitions: u32,
@@ -795,181 +848,200 @@ pub struct TopicCreateArgs<'a> {
     pub cleanup: Option<::flatbuffers::WIPOffset<Cleanup<'a>>>,
     pub configs: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>>>,
 }
+
 impl<'a> Default for TopicCreateArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicCreateArgs {
-      name: None,
-      partitions: 0,
-      replicas: 0,
-      retention_ms: None,
-      retention_bytes: None,
-      timeout_ms: 0,
-      cleanup: None,
-      configs: None,
+    #[inline]
+    fn default() -> Self {
+        TopicCreateArgs {
+            name: None,
+            partitions: 0,
+            replicas: 0,
+            retention_ms: None,
+            retention_bytes: None,
+            timeout_ms: 0,
+            cleanup: None,
+            configs: None,
+        }
     }
-  }
 }
 
 pub struct TopicCreateBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicCreateBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicCreate::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_partitions(&mut self, partitions: u32) {
-    self.fbb_.push_slot::<u32>(TopicCreate::VT_PARTITIONS, partitions, 0);
-  }
-  #[inline]
-  pub fn add_replicas(&mut self, replicas: u8) {
-    self.fbb_.push_slot::<u8>(TopicCreate::VT_REPLICAS, replicas, 0);
-  }
-  #[inline]
-  pub fn add_retention_ms(&mut self, retention_ms: u64) {
-    self.fbb_.push_slot_always::<u64>(TopicCreate::VT_RETENTION_MS, retention_ms);
-  }
-  #[inline]
-  pub fn add_retention_bytes(&mut self, retention_bytes: u64) {
-    self.fbb_.push_slot_always::<u64>(TopicCreate::VT_RETENTION_BYTES, retention_bytes);
-  }
-  #[inline]
-  pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(TopicCreate::VT_TIMEOUT_MS, timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_cleanup(&mut self, cleanup: ::flatbuffers::WIPOffset<Cleanup<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Cleanup>>(TopicCreate::VT_CLEANUP, cleanup);
-  }
-  #[inline]
-  pub fn add_configs(&mut self, configs: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Config<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicCreate::VT_CONFIGS, configs);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicCreateBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicCreateBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicCreate::VT_NAME, name);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicCreate<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_partitions(&mut self, partitions: u32) {
+        self.fbb_.push_slot::<u32>(TopicCreate::VT_PARTITIONS, partitions, 0);
+    }
+
+    #[inline]
+    pub fn add_replicas(&mut self, replicas: u8) {
+        self.fbb_.push_slot::<u8>(TopicCreate::VT_REPLICAS, replicas, 0);
+    }
+
+    #[inline]
+    pub fn add_retention_ms(&mut self, retention_ms: u64) {
+        self.fbb_.push_slot_always::<u64>(TopicCreate::VT_RETENTION_MS, retention_ms);
+    }
+
+    #[inline]
+    pub fn add_retention_bytes(&mut self, retention_bytes: u64) {
+        self.fbb_.push_slot_always::<u64>(TopicCreate::VT_RETENTION_BYTES, retention_bytes);
+    }
+
+    #[inline]
+    pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(TopicCreate::VT_TIMEOUT_MS, timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_cleanup(&mut self, cleanup: ::flatbuffers::WIPOffset<Cleanup<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Cleanup>>(TopicCreate::VT_CLEANUP, cleanup);
+    }
+
+    #[inline]
+    pub fn add_configs(&mut self, configs: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Config<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicCreate::VT_CONFIGS, configs);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicCreateBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicCreateBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicCreate<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicCreate<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicCreate");
-      ds.field("name", &self.name());
-      ds.field("partitions", &self.partitions());
-      ds.field("replicas", &self.replicas());
-      ds.field("retention_ms", &self.retention_ms());
-      ds.field("retention_bytes", &self.retention_bytes());
-      ds.field("timeout_ms", &self.timeout_ms());
-      ds.field("cleanup", &self.cleanup());
-      ds.field("configs", &self.configs());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicCreate");
+        ds.field("name", &self.name());
+        ds.field("partitions", &self.partitions());
+        ds.field("replicas", &self.replicas());
+        ds.field("retention_ms", &self.retention_ms());
+        ds.field("retention_bytes", &self.retention_bytes());
+        ds.field("timeout_ms", &self.timeout_ms());
+        ds.field("cleanup", &self.cleanup());
+        ds.field("configs", &self.configs());
+        ds.finish()
+    }
 }
-pub enum BrokerPlaceOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum BrokerPlaceOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct BrokerPlace<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for BrokerPlace<'a> {
-  type Inner = BrokerPlace<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = BrokerPlace<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> BrokerPlace<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ADDRESS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_SHARDS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_INCARNATION: ::flatbuffers::VOffsetT = 10;
-  pub const VT_RACK: ::flatbuffers::VOffsetT = 12;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ADDRESS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_SHARDS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_INCARNATION: ::flatbuffers::VOffsetT = 10;
+    pub const VT_RACK: ::flatbuffers::VOffsetT = 12;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    BrokerPlace { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args BrokerPlaceArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<BrokerPlace<'bldr>> {
-    let mut builder = BrokerPlaceBuilder::new(_fbb);
-    builder.add_incarnation(args.incarnation);
-    if let Some(x) = args.rack { builder.add_rack(x); }
-    if let Some(x) = args.address { builder.add_address(x); }
-    builder.add_id(args.id);
-    builder.add_shards(args.shards);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        BrokerPlace { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args BrokerPlaceArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<BrokerPlace<'bldr>> {
+        let mut builder = BrokerPlaceBuilder::new(_fbb);
+        builder.add_incarnation(args.incarnation);
+        if let Some(x) = args.rack { builder.add_rack(x); }
+        if let Some(x) = args.address { builder.add_address(x); }
+        builder.add_id(args.id);
+        builder.add_shards(args.shards);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(BrokerPlace::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn address(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerPlace::VT_ADDRESS, None)}
-  }
-  #[inline]
-  pub fn shards(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(BrokerPlace::VT_SHARDS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn incarnation(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(BrokerPlace::VT_INCARNATION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn rack(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerPlace::VT_RACK, None)}
-  }
+    #[inline]
+    pub fn id(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(BrokerPlace::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn address(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerPlace::VT_ADDRESS, None)}
+    }
+
+    #[inline]
+    pub fn shards(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(BrokerPlace::VT_SHARDS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn incarnation(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(BrokerPlace::VT_INCARNATION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn rack(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(BrokerPlace::VT_RACK, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for BrokerPlace<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
-     .visit_field::<u16>("shards", Self::VT_SHARDS, false)?
-     .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("rack", Self::VT_RACK, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("address", Self::VT_ADDRESS, false)?
+            .visit_field::<u16>("shards", Self::VT_SHARDS, false)?
+            .visit_field::<u64>("incarnation", Self::VT_INCARNATION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("rack", Self::VT_RACK, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct BrokerPlaceArgs<'a> {
     pub id: u32,
     pub address: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -977,273 +1049,300 @@ pub struct BrokerPlaceArgs<'a> {
     pub incarnation: u64,
     pub rack: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for BrokerPlaceArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    BrokerPlaceArgs {
-      id: 0,
-      address: None,
-      shards: 0,
-      incarnation: 0,
-      rack: None,
+    #[inline]
+    fn default() -> Self {
+        BrokerPlaceArgs {
+            id: 0,
+            address: None,
+            shards: 0,
+            incarnation: 0,
+            rack: None,
+        }
     }
-  }
 }
 
 pub struct BrokerPlaceBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> BrokerPlaceBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u32) {
-    self.fbb_.push_slot::<u32>(BrokerPlace::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_address(&mut self, address: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerPlace::VT_ADDRESS, address);
-  }
-  #[inline]
-  pub fn add_shards(&mut self, shards: u16) {
-    self.fbb_.push_slot::<u16>(BrokerPlace::VT_SHARDS, shards, 0);
-  }
-  #[inline]
-  pub fn add_incarnation(&mut self, incarnation: u64) {
-    self.fbb_.push_slot::<u64>(BrokerPlace::VT_INCARNATION, incarnation, 0);
-  }
-  #[inline]
-  pub fn add_rack(&mut self, rack: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerPlace::VT_RACK, rack);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BrokerPlaceBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    BrokerPlaceBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u32) {
+        self.fbb_.push_slot::<u32>(BrokerPlace::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<BrokerPlace<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_address(&mut self, address: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerPlace::VT_ADDRESS, address);
+    }
+
+    #[inline]
+    pub fn add_shards(&mut self, shards: u16) {
+        self.fbb_.push_slot::<u16>(BrokerPlace::VT_SHARDS, shards, 0);
+    }
+
+    #[inline]
+    pub fn add_incarnation(&mut self, incarnation: u64) {
+        self.fbb_.push_slot::<u64>(BrokerPlace::VT_INCARNATION, incarnation, 0);
+    }
+
+    #[inline]
+    pub fn add_rack(&mut self, rack: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(BrokerPlace::VT_RACK, rack);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> BrokerPlaceBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        BrokerPlaceBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<BrokerPlace<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for BrokerPlace<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("BrokerPlace");
-      ds.field("id", &self.id());
-      ds.field("address", &self.address());
-      ds.field("shards", &self.shards());
-      ds.field("incarnation", &self.incarnation());
-      ds.field("rack", &self.rack());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("BrokerPlace");
+        ds.field("id", &self.id());
+        ds.field("address", &self.address());
+        ds.field("shards", &self.shards());
+        ds.field("incarnation", &self.incarnation());
+        ds.field("rack", &self.rack());
+        ds.finish()
+    }
 }
-pub enum TopicInfoOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicInfoOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicInfo<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicInfo<'a> {
-  type Inner = TopicInfo<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicInfo<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicInfo<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
-  pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_RETENTION_MS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_RETENTION_BYTES: ::flatbuffers::VOffsetT = 12;
-  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_BROKERS: ::flatbuffers::VOffsetT = 16;
-  pub const VT_ME: ::flatbuffers::VOffsetT = 18;
-  pub const VT_REPLICA_PLACES: ::flatbuffers::VOffsetT = 20;
-  pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 22;
-  pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 24;
-  pub const VT_HAS_BUCKET: ::flatbuffers::VOffsetT = 26;
-  pub const VT_REPLICA_SHARDS: ::flatbuffers::VOffsetT = 28;
-  pub const VT_GENERATION: ::flatbuffers::VOffsetT = 30;
-  pub const VT_NAME_TAG: ::flatbuffers::VOffsetT = 32;
-  pub const VT_DELETE_GRACE_MS: ::flatbuffers::VOffsetT = 34;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
+    pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_RETENTION_MS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_RETENTION_BYTES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_BROKERS: ::flatbuffers::VOffsetT = 16;
+    pub const VT_ME: ::flatbuffers::VOffsetT = 18;
+    pub const VT_REPLICA_PLACES: ::flatbuffers::VOffsetT = 20;
+    pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 22;
+    pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 24;
+    pub const VT_HAS_BUCKET: ::flatbuffers::VOffsetT = 26;
+    pub const VT_REPLICA_SHARDS: ::flatbuffers::VOffsetT = 28;
+    pub const VT_GENERATION: ::flatbuffers::VOffsetT = 30;
+    pub const VT_NAME_TAG: ::flatbuffers::VOffsetT = 32;
+    pub const VT_DELETE_GRACE_MS: ::flatbuffers::VOffsetT = 34;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicInfo { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicInfoArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicInfo<'bldr>> {
-    let mut builder = TopicInfoBuilder::new(_fbb);
-    builder.add_delete_grace_ms(args.delete_grace_ms);
-    if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
-    if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
-    builder.add_generation(args.generation);
-    if let Some(x) = args.replica_shards { builder.add_replica_shards(x); }
-    if let Some(x) = args.configs { builder.add_configs(x); }
-    if let Some(x) = args.cleanup { builder.add_cleanup(x); }
-    if let Some(x) = args.replica_places { builder.add_replica_places(x); }
-    builder.add_me(args.me);
-    if let Some(x) = args.brokers { builder.add_brokers(x); }
-    if let Some(x) = args.partitions { builder.add_partitions(x); }
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.add_id(args.id);
-    builder.add_name_tag(args.name_tag);
-    builder.add_has_bucket(args.has_bucket);
-    builder.add_replicas(args.replicas);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicInfo { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicInfoArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicInfo<'bldr>> {
+        let mut builder = TopicInfoBuilder::new(_fbb);
+        builder.add_delete_grace_ms(args.delete_grace_ms);
+        if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
+        if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
+        builder.add_generation(args.generation);
+        if let Some(x) = args.replica_shards { builder.add_replica_shards(x); }
+        if let Some(x) = args.configs { builder.add_configs(x); }
+        if let Some(x) = args.cleanup { builder.add_cleanup(x); }
+        if let Some(x) = args.replica_places { builder.add_replica_places(x); }
+        builder.add_me(args.me);
+        if let Some(x) = args.brokers { builder.add_brokers(x); }
+        if let Some(x) = args.partitions { builder.add_partitions(x); }
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.add_id(args.id);
+        builder.add_name_tag(args.name_tag);
+        builder.add_has_bucket(args.has_bucket);
+        builder.add_replicas(args.replicas);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicInfo::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicInfo::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn replicas(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(TopicInfo::VT_REPLICAS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn retention_ms(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicInfo::VT_RETENTION_MS, None)}
-  }
-  #[inline]
-  pub fn retention_bytes(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicInfo::VT_RETENTION_BYTES, None)}
-  }
-  #[inline]
-  pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, PartitionPlace>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, PartitionPlace>>>(TopicInfo::VT_PARTITIONS, None)}
-  }
-  #[inline]
-  pub fn brokers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<BrokerPlace<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<BrokerPlace>>>>(TopicInfo::VT_BROKERS, None)}
-  }
-  #[inline]
-  pub fn me(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicInfo::VT_ME, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn replica_places(&self) -> Option<::flatbuffers::Vector<'a, ReplicaPlace>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ReplicaPlace>>>(TopicInfo::VT_REPLICA_PLACES, None)}
-  }
-  #[inline]
-  pub fn cleanup(&self) -> Option<Cleanup<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Cleanup>>(TopicInfo::VT_CLEANUP, None)}
-  }
-  #[inline]
-  pub fn configs(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicInfo::VT_CONFIGS, None)}
-  }
-  #[inline]
-  pub fn has_bucket(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(TopicInfo::VT_HAS_BUCKET, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn replica_shards(&self) -> Option<::flatbuffers::Vector<'a, u16>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u16>>>(TopicInfo::VT_REPLICA_SHARDS, None)}
-  }
-  #[inline]
-  pub fn generation(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicInfo::VT_GENERATION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn name_tag(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(TopicInfo::VT_NAME_TAG, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn delete_grace_ms(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicInfo::VT_DELETE_GRACE_MS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn id(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicInfo::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicInfo::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn replicas(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(TopicInfo::VT_REPLICAS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn retention_ms(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicInfo::VT_RETENTION_MS, None)}
+    }
+
+    #[inline]
+    pub fn retention_bytes(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicInfo::VT_RETENTION_BYTES, None)}
+    }
+
+    #[inline]
+    pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, PartitionPlace>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, PartitionPlace>>>(TopicInfo::VT_PARTITIONS, None)}
+    }
+
+    #[inline]
+    pub fn brokers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<BrokerPlace<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<BrokerPlace>>>>(TopicInfo::VT_BROKERS, None)}
+    }
+
+    #[inline]
+    pub fn me(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicInfo::VT_ME, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replica_places(&self) -> Option<::flatbuffers::Vector<'a, ReplicaPlace>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ReplicaPlace>>>(TopicInfo::VT_REPLICA_PLACES, None)}
+    }
+
+    #[inline]
+    pub fn cleanup(&self) -> Option<Cleanup<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Cleanup>>(TopicInfo::VT_CLEANUP, None)}
+    }
+
+    #[inline]
+    pub fn configs(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicInfo::VT_CONFIGS, None)}
+    }
+
+    #[inline]
+    pub fn has_bucket(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TopicInfo::VT_HAS_BUCKET, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replica_shards(&self) -> Option<::flatbuffers::Vector<'a, u16>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u16>>>(TopicInfo::VT_REPLICA_SHARDS, None)}
+    }
+
+    #[inline]
+    pub fn generation(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicInfo::VT_GENERATION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn name_tag(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(TopicInfo::VT_NAME_TAG, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn delete_grace_ms(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicInfo::VT_DELETE_GRACE_MS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicInfo<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u8>("replicas", Self::VT_REPLICAS, false)?
-     .visit_field::<u64>("retention_ms", Self::VT_RETENTION_MS, false)?
-     .visit_field::<u64>("retention_bytes", Self::VT_RETENTION_BYTES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, PartitionPlace>>>("partitions", Self::VT_PARTITIONS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<BrokerPlace>>>>("brokers", Self::VT_BROKERS, false)?
-     .visit_field::<u32>("me", Self::VT_ME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ReplicaPlace>>>("replica_places", Self::VT_REPLICA_PLACES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
-     .visit_field::<bool>("has_bucket", Self::VT_HAS_BUCKET, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u16>>>("replica_shards", Self::VT_REPLICA_SHARDS, false)?
-     .visit_field::<u32>("generation", Self::VT_GENERATION, false)?
-     .visit_field::<u8>("name_tag", Self::VT_NAME_TAG, false)?
-     .visit_field::<u64>("delete_grace_ms", Self::VT_DELETE_GRACE_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<u8>("replicas", Self::VT_REPLICAS, false)?
+            .visit_field::<u64>("retention_ms", Self::VT_RETENTION_MS, false)?
+            .visit_field::<u64>("retention_bytes", Self::VT_RETENTION_BYTES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, PartitionPlace>>>("partitions", Self::VT_PARTITIONS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<BrokerPlace>>>>("brokers", Self::VT_BROKERS, false)?
+            .visit_field::<u32>("me", Self::VT_ME, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ReplicaPlace>>>("replica_places", Self::VT_REPLICA_PLACES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
+            .visit_field::<bool>("has_bucket", Self::VT_HAS_BUCKET, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u16>>>("replica_shards", Self::VT_REPLICA_SHARDS, false)?
+            .visit_field::<u32>("generation", Self::VT_GENERATION, false)?
+            .visit_field::<u8>("name_tag", Self::VT_NAME_TAG, false)?
+            .visit_field::<u64>("delete_grace_ms", Self::VT_DELETE_GRACE_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicInfoArgs<'a> {
     pub id: u32,
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -1262,1222 +1361,1336 @@ pub struct TopicInfoArgs<'a> {
     pub name_tag: u8,
     pub delete_grace_ms: u64,
 }
+
 impl<'a> Default for TopicInfoArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicInfoArgs {
-      id: 0,
-      name: None,
-      replicas: 0,
-      retention_ms: None,
-      retention_bytes: None,
-      partitions: None,
-      brokers: None,
-      me: 0,
-      replica_places: None,
-      cleanup: None,
-      configs: None,
-      has_bucket: false,
-      replica_shards: None,
-      generation: 0,
-      name_tag: 0,
-      delete_grace_ms: 0,
+    #[inline]
+    fn default() -> Self {
+        TopicInfoArgs {
+            id: 0,
+            name: None,
+            replicas: 0,
+            retention_ms: None,
+            retention_bytes: None,
+            partitions: None,
+            brokers: None,
+            me: 0,
+            replica_places: None,
+            cleanup: None,
+            configs: None,
+            has_bucket: false,
+            replica_shards: None,
+            generation: 0,
+            name_tag: 0,
+            delete_grace_ms: 0,
+        }
     }
-  }
 }
 
 pub struct TopicInfoBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicInfoBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u32) {
-    self.fbb_.push_slot::<u32>(TopicInfo::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_replicas(&mut self, replicas: u8) {
-    self.fbb_.push_slot::<u8>(TopicInfo::VT_REPLICAS, replicas, 0);
-  }
-  #[inline]
-  pub fn add_retention_ms(&mut self, retention_ms: u64) {
-    self.fbb_.push_slot_always::<u64>(TopicInfo::VT_RETENTION_MS, retention_ms);
-  }
-  #[inline]
-  pub fn add_retention_bytes(&mut self, retention_bytes: u64) {
-    self.fbb_.push_slot_always::<u64>(TopicInfo::VT_RETENTION_BYTES, retention_bytes);
-  }
-  #[inline]
-  pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , PartitionPlace>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_PARTITIONS, partitions);
-  }
-  #[inline]
-  pub fn add_brokers(&mut self, brokers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<BrokerPlace<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_BROKERS, brokers);
-  }
-  #[inline]
-  pub fn add_me(&mut self, me: u32) {
-    self.fbb_.push_slot::<u32>(TopicInfo::VT_ME, me, 0);
-  }
-  #[inline]
-  pub fn add_replica_places(&mut self, replica_places: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ReplicaPlace>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_REPLICA_PLACES, replica_places);
-  }
-  #[inline]
-  pub fn add_cleanup(&mut self, cleanup: ::flatbuffers::WIPOffset<Cleanup<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Cleanup>>(TopicInfo::VT_CLEANUP, cleanup);
-  }
-  #[inline]
-  pub fn add_configs(&mut self, configs: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Config<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_CONFIGS, configs);
-  }
-  #[inline]
-  pub fn add_has_bucket(&mut self, has_bucket: bool) {
-    self.fbb_.push_slot::<bool>(TopicInfo::VT_HAS_BUCKET, has_bucket, false);
-  }
-  #[inline]
-  pub fn add_replica_shards(&mut self, replica_shards: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u16>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_REPLICA_SHARDS, replica_shards);
-  }
-  #[inline]
-  pub fn add_generation(&mut self, generation: u32) {
-    self.fbb_.push_slot::<u32>(TopicInfo::VT_GENERATION, generation, 0);
-  }
-  #[inline]
-  pub fn add_name_tag(&mut self, name_tag: u8) {
-    self.fbb_.push_slot::<u8>(TopicInfo::VT_NAME_TAG, name_tag, 0);
-  }
-  #[inline]
-  pub fn add_delete_grace_ms(&mut self, delete_grace_ms: u64) {
-    self.fbb_.push_slot::<u64>(TopicInfo::VT_DELETE_GRACE_MS, delete_grace_ms, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicInfoBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicInfoBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u32) {
+        self.fbb_.push_slot::<u32>(TopicInfo::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicInfo<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_NAME, name);
+    }
+
+    #[inline]
+    pub fn add_replicas(&mut self, replicas: u8) {
+        self.fbb_.push_slot::<u8>(TopicInfo::VT_REPLICAS, replicas, 0);
+    }
+
+    #[inline]
+    pub fn add_retention_ms(&mut self, retention_ms: u64) {
+        self.fbb_.push_slot_always::<u64>(TopicInfo::VT_RETENTION_MS, retention_ms);
+    }
+
+    #[inline]
+    pub fn add_retention_bytes(&mut self, retention_bytes: u64) {
+        self.fbb_.push_slot_always::<u64>(TopicInfo::VT_RETENTION_BYTES, retention_bytes);
+    }
+
+    #[inline]
+    pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , PartitionPlace>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_PARTITIONS, partitions);
+    }
+
+    #[inline]
+    pub fn add_brokers(&mut self, brokers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<BrokerPlace<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_BROKERS, brokers);
+    }
+
+    #[inline]
+    pub fn add_me(&mut self, me: u32) {
+        self.fbb_.push_slot::<u32>(TopicInfo::VT_ME, me, 0);
+    }
+
+    #[inline]
+    pub fn add_replica_places(&mut self, replica_places: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ReplicaPlace>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_REPLICA_PLACES, replica_places);
+    }
+
+    #[inline]
+    pub fn add_cleanup(&mut self, cleanup: ::flatbuffers::WIPOffset<Cleanup<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Cleanup>>(TopicInfo::VT_CLEANUP, cleanup);
+    }
+
+    #[inline]
+    pub fn add_configs(&mut self, configs: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Config<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_CONFIGS, configs);
+    }
+
+    #[inline]
+    pub fn add_has_bucket(&mut self, has_bucket: bool) {
+        self.fbb_.push_slot::<bool>(TopicInfo::VT_HAS_BUCKET, has_bucket, false);
+    }
+
+    #[inline]
+    pub fn add_replica_shards(&mut self, replica_shards: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u16>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicInfo::VT_REPLICA_SHARDS, replica_shards);
+    }
+
+    #[inline]
+    pub fn add_generation(&mut self, generation: u32) {
+        self.fbb_.push_slot::<u32>(TopicInfo::VT_GENERATION, generation, 0);
+    }
+
+    #[inline]
+    pub fn add_name_tag(&mut self, name_tag: u8) {
+        self.fbb_.push_slot::<u8>(TopicInfo::VT_NAME_TAG, name_tag, 0);
+    }
+
+    #[inline]
+    pub fn add_delete_grace_ms(&mut self, delete_grace_ms: u64) {
+        self.fbb_.push_slot::<u64>(TopicInfo::VT_DELETE_GRACE_MS, delete_grace_ms, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicInfoBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicInfoBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicInfo<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicInfo<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicInfo");
-      ds.field("id", &self.id());
-      ds.field("name", &self.name());
-      ds.field("replicas", &self.replicas());
-      ds.field("retention_ms", &self.retention_ms());
-      ds.field("retention_bytes", &self.retention_bytes());
-      ds.field("partitions", &self.partitions());
-      ds.field("brokers", &self.brokers());
-      ds.field("me", &self.me());
-      ds.field("replica_places", &self.replica_places());
-      ds.field("cleanup", &self.cleanup());
-      ds.field("configs", &self.configs());
-      ds.field("has_bucket", &self.has_bucket());
-      ds.field("replica_shards", &self.replica_shards());
-      ds.field("generation", &self.generation());
-      ds.field("name_tag", &self.name_tag());
-      ds.field("delete_grace_ms", &self.delete_grace_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicInfo");
+        ds.field("id", &self.id());
+        ds.field("name", &self.name());
+        ds.field("replicas", &self.replicas());
+        ds.field("retention_ms", &self.retention_ms());
+        ds.field("retention_bytes", &self.retention_bytes());
+        ds.field("partitions", &self.partitions());
+        ds.field("brokers", &self.brokers());
+        ds.field("me", &self.me());
+        ds.field("replica_places", &self.replica_places());
+        ds.field("cleanup", &self.cleanup());
+        ds.field("configs", &self.configs());
+        ds.field("has_bucket", &self.has_bucket());
+        ds.field("replica_shards", &self.replica_shards());
+        ds.field("generation", &self.generation());
+        ds.field("name_tag", &self.name_tag());
+        ds.field("delete_grace_ms", &self.delete_grace_ms());
+        ds.finish()
+    }
 }
-pub enum TopicCreateReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicCreateReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicCreateReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicCreateReply<'a> {
-  type Inner = TopicCreateReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicCreateReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicCreateReply<'a> {
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicCreateReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicCreateReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicCreateReply<'bldr>> {
-    let mut builder = TopicCreateReplyBuilder::new(_fbb);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicCreateReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicCreateReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicCreateReply<'bldr>> {
+        let mut builder = TopicCreateReplyBuilder::new(_fbb);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topic(&self) -> Option<TopicInfo<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TopicInfo>>(TopicCreateReply::VT_TOPIC, None)}
-  }
+    #[inline]
+    pub fn topic(&self) -> Option<TopicInfo<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TopicInfo>>(TopicCreateReply::VT_TOPIC, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicCreateReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TopicInfo>>("topic", Self::VT_TOPIC, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<TopicInfo>>("topic", Self::VT_TOPIC, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicCreateReplyArgs<'a> {
     pub topic: Option<::flatbuffers::WIPOffset<TopicInfo<'a>>>,
 }
+
 impl<'a> Default for TopicCreateReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicCreateReplyArgs {
-      topic: None,
+    #[inline]
+    fn default() -> Self {
+        TopicCreateReplyArgs {
+            topic: None,
+        }
     }
-  }
 }
 
 pub struct TopicCreateReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicCreateReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<TopicInfo<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TopicInfo>>(TopicCreateReply::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicCreateReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicCreateReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<TopicInfo<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TopicInfo>>(TopicCreateReply::VT_TOPIC, topic);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicCreateReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicCreateReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicCreateReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicCreateReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicCreateReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicCreateReply");
-      ds.field("topic", &self.topic());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicCreateReply");
+        ds.field("topic", &self.topic());
+        ds.finish()
+    }
 }
-pub enum TopicListOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicListOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicList<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicList<'a> {
-  type Inner = TopicList<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicList<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicList<'a> {
-  pub const VT_AFTER: ::flatbuffers::VOffsetT = 4;
-  pub const VT_COUNT_MAX: ::flatbuffers::VOffsetT = 6;
+    pub const VT_AFTER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_COUNT_MAX: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicList { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicListArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicList<'bldr>> {
-    let mut builder = TopicListBuilder::new(_fbb);
-    builder.add_count_max(args.count_max);
-    if let Some(x) = args.after { builder.add_after(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicList { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicListArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicList<'bldr>> {
+        let mut builder = TopicListBuilder::new(_fbb);
+        builder.add_count_max(args.count_max);
+        if let Some(x) = args.after { builder.add_after(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn after(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicList::VT_AFTER, None)}
-  }
-  #[inline]
-  pub fn count_max(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicList::VT_COUNT_MAX, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn after(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicList::VT_AFTER, None)}
+    }
+
+    #[inline]
+    pub fn count_max(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicList::VT_COUNT_MAX, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicList<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("after", Self::VT_AFTER, false)?
-     .visit_field::<u32>("count_max", Self::VT_COUNT_MAX, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("after", Self::VT_AFTER, false)?
+            .visit_field::<u32>("count_max", Self::VT_COUNT_MAX, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicListArgs<'a> {
     pub after: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub count_max: u32,
 }
+
 impl<'a> Default for TopicListArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicListArgs {
-      after: None,
-      count_max: 0,
+    #[inline]
+    fn default() -> Self {
+        TopicListArgs {
+            after: None,
+            count_max: 0,
+        }
     }
-  }
 }
 
 pub struct TopicListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicListBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_after(&mut self, after: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicList::VT_AFTER, after);
-  }
-  #[inline]
-  pub fn add_count_max(&mut self, count_max: u32) {
-    self.fbb_.push_slot::<u32>(TopicList::VT_COUNT_MAX, count_max, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicListBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicListBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_after(&mut self, after: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicList::VT_AFTER, after);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicList<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_count_max(&mut self, count_max: u32) {
+        self.fbb_.push_slot::<u32>(TopicList::VT_COUNT_MAX, count_max, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicListBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicListBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicList<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicList<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicList");
-      ds.field("after", &self.after());
-      ds.field("count_max", &self.count_max());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicList");
+        ds.field("after", &self.after());
+        ds.field("count_max", &self.count_max());
+        ds.finish()
+    }
 }
-pub enum TopicSummaryOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicSummaryOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicSummary<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicSummary<'a> {
-  type Inner = TopicSummary<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicSummary<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicSummary<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
-  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicSummary { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicSummaryArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicSummary<'bldr>> {
-    let mut builder = TopicSummaryBuilder::new(_fbb);
-    builder.add_partitions(args.partitions);
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.add_id(args.id);
-    builder.add_replicas(args.replicas);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicSummary { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicSummaryArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicSummary<'bldr>> {
+        let mut builder = TopicSummaryBuilder::new(_fbb);
+        builder.add_partitions(args.partitions);
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.add_id(args.id);
+        builder.add_replicas(args.replicas);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicSummary::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicSummary::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn partitions(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicSummary::VT_PARTITIONS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn replicas(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(TopicSummary::VT_REPLICAS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn id(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicSummary::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicSummary::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn partitions(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicSummary::VT_PARTITIONS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replicas(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(TopicSummary::VT_REPLICAS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicSummary<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u32>("partitions", Self::VT_PARTITIONS, false)?
-     .visit_field::<u8>("replicas", Self::VT_REPLICAS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<u32>("partitions", Self::VT_PARTITIONS, false)?
+            .visit_field::<u8>("replicas", Self::VT_REPLICAS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicSummaryArgs<'a> {
     pub id: u32,
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub partitions: u32,
     pub replicas: u8,
 }
+
 impl<'a> Default for TopicSummaryArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicSummaryArgs {
-      id: 0,
-      name: None,
-      partitions: 0,
-      replicas: 0,
+    #[inline]
+    fn default() -> Self {
+        TopicSummaryArgs {
+            id: 0,
+            name: None,
+            partitions: 0,
+            replicas: 0,
+        }
     }
-  }
 }
 
 pub struct TopicSummaryBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicSummaryBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u32) {
-    self.fbb_.push_slot::<u32>(TopicSummary::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicSummary::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_partitions(&mut self, partitions: u32) {
-    self.fbb_.push_slot::<u32>(TopicSummary::VT_PARTITIONS, partitions, 0);
-  }
-  #[inline]
-  pub fn add_replicas(&mut self, replicas: u8) {
-    self.fbb_.push_slot::<u8>(TopicSummary::VT_REPLICAS, replicas, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicSummaryBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicSummaryBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u32) {
+        self.fbb_.push_slot::<u32>(TopicSummary::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicSummary<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicSummary::VT_NAME, name);
+    }
+
+    #[inline]
+    pub fn add_partitions(&mut self, partitions: u32) {
+        self.fbb_.push_slot::<u32>(TopicSummary::VT_PARTITIONS, partitions, 0);
+    }
+
+    #[inline]
+    pub fn add_replicas(&mut self, replicas: u8) {
+        self.fbb_.push_slot::<u8>(TopicSummary::VT_REPLICAS, replicas, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicSummaryBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicSummaryBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicSummary<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicSummary<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicSummary");
-      ds.field("id", &self.id());
-      ds.field("name", &self.name());
-      ds.field("partitions", &self.partitions());
-      ds.field("replicas", &self.replicas());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicSummary");
+        ds.field("id", &self.id());
+        ds.field("name", &self.name());
+        ds.field("partitions", &self.partitions());
+        ds.field("replicas", &self.replicas());
+        ds.finish()
+    }
 }
-pub enum TopicListReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicListReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicListReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicListReply<'a> {
-  type Inner = TopicListReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicListReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicListReply<'a> {
-  pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicListReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicListReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicListReply<'bldr>> {
-    let mut builder = TopicListReplyBuilder::new(_fbb);
-    if let Some(x) = args.topics { builder.add_topics(x); }
-    builder.add_more(args.more);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicListReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicListReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicListReply<'bldr>> {
+        let mut builder = TopicListReplyBuilder::new(_fbb);
+        if let Some(x) = args.topics { builder.add_topics(x); }
+        builder.add_more(args.more);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicSummary<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicSummary>>>>(TopicListReply::VT_TOPICS, None)}
-  }
-  #[inline]
-  pub fn more(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(TopicListReply::VT_MORE, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicSummary<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicSummary>>>>(TopicListReply::VT_TOPICS, None)}
+    }
+
+    #[inline]
+    pub fn more(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TopicListReply::VT_MORE, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicListReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TopicSummary>>>>("topics", Self::VT_TOPICS, false)?
-     .visit_field::<bool>("more", Self::VT_MORE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TopicSummary>>>>("topics", Self::VT_TOPICS, false)?
+            .visit_field::<bool>("more", Self::VT_MORE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicListReplyArgs<'a> {
     pub topics: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TopicSummary<'a>>>>>,
     pub more: bool,
 }
+
 impl<'a> Default for TopicListReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicListReplyArgs {
-      topics: None,
-      more: false,
+    #[inline]
+    fn default() -> Self {
+        TopicListReplyArgs {
+            topics: None,
+            more: false,
+        }
     }
-  }
 }
 
 pub struct TopicListReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicListReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TopicSummary<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicListReply::VT_TOPICS, topics);
-  }
-  #[inline]
-  pub fn add_more(&mut self, more: bool) {
-    self.fbb_.push_slot::<bool>(TopicListReply::VT_MORE, more, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicListReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicListReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TopicSummary<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicListReply::VT_TOPICS, topics);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicListReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_more(&mut self, more: bool) {
+        self.fbb_.push_slot::<bool>(TopicListReply::VT_MORE, more, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicListReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicListReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicListReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicListReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicListReply");
-      ds.field("topics", &self.topics());
-      ds.field("more", &self.more());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicListReply");
+        ds.field("topics", &self.topics());
+        ds.field("more", &self.more());
+        ds.finish()
+    }
 }
-pub enum TopicDescribeOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicDescribeOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicDescribe<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicDescribe<'a> {
-  type Inner = TopicDescribe<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicDescribe<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicDescribe<'a> {
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicDescribe { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicDescribeArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicDescribe<'bldr>> {
-    let mut builder = TopicDescribeBuilder::new(_fbb);
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicDescribe { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicDescribeArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicDescribe<'bldr>> {
+        let mut builder = TopicDescribeBuilder::new(_fbb);
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicDescribe::VT_NAME, None)}
-  }
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicDescribe::VT_NAME, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicDescribe<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicDescribeArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for TopicDescribeArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicDescribeArgs {
-      name: None,
+    #[inline]
+    fn default() -> Self {
+        TopicDescribeArgs {
+            name: None,
+        }
     }
-  }
 }
 
 pub struct TopicDescribeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicDescribeBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicDescribe::VT_NAME, name);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicDescribeBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicDescribeBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicDescribe::VT_NAME, name);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicDescribe<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicDescribeBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicDescribeBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicDescribe<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicDescribe<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicDescribe");
-      ds.field("name", &self.name());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicDescribe");
+        ds.field("name", &self.name());
+        ds.finish()
+    }
 }
-pub enum TopicDescribeReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicDescribeReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicDescribeReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicDescribeReply<'a> {
-  type Inner = TopicDescribeReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicDescribeReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicDescribeReply<'a> {
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicDescribeReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicDescribeReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicDescribeReply<'bldr>> {
-    let mut builder = TopicDescribeReplyBuilder::new(_fbb);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicDescribeReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicDescribeReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicDescribeReply<'bldr>> {
+        let mut builder = TopicDescribeReplyBuilder::new(_fbb);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topic(&self) -> Option<TopicInfo<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TopicInfo>>(TopicDescribeReply::VT_TOPIC, None)}
-  }
+    #[inline]
+    pub fn topic(&self) -> Option<TopicInfo<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TopicInfo>>(TopicDescribeReply::VT_TOPIC, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicDescribeReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TopicInfo>>("topic", Self::VT_TOPIC, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<TopicInfo>>("topic", Self::VT_TOPIC, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicDescribeReplyArgs<'a> {
     pub topic: Option<::flatbuffers::WIPOffset<TopicInfo<'a>>>,
 }
+
 impl<'a> Default for TopicDescribeReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicDescribeReplyArgs {
-      topic: None,
+    #[inline]
+    fn default() -> Self {
+        TopicDescribeReplyArgs {
+            topic: None,
+        }
     }
-  }
 }
 
 pub struct TopicDescribeReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicDescribeReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<TopicInfo<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TopicInfo>>(TopicDescribeReply::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicDescribeReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicDescribeReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<TopicInfo<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TopicInfo>>(TopicDescribeReply::VT_TOPIC, topic);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicDescribeReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicDescribeReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicDescribeReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicDescribeReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicDescribeReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicDescribeReply");
-      ds.field("topic", &self.topic());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicDescribeReply");
+        ds.field("topic", &self.topic());
+        ds.finish()
+    }
 }
-pub enum TopicDeleteOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicDeleteOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicDelete<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicDelete<'a> {
-  type Inner = TopicDelete<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicDelete<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicDelete<'a> {
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_PURGE: ::flatbuffers::VOffsetT = 8;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PURGE: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicDelete { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicDeleteArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicDelete<'bldr>> {
-    let mut builder = TopicDeleteBuilder::new(_fbb);
-    builder.add_timeout_ms(args.timeout_ms);
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.add_purge(args.purge);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicDelete { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicDeleteArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicDelete<'bldr>> {
+        let mut builder = TopicDeleteBuilder::new(_fbb);
+        builder.add_timeout_ms(args.timeout_ms);
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.add_purge(args.purge);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicDelete::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicDelete::VT_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn purge(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(TopicDelete::VT_PURGE, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicDelete::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicDelete::VT_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn purge(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TopicDelete::VT_PURGE, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicDelete<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
-     .visit_field::<bool>("purge", Self::VT_PURGE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
+            .visit_field::<bool>("purge", Self::VT_PURGE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicDeleteArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub timeout_ms: u32,
     pub purge: bool,
 }
+
 impl<'a> Default for TopicDeleteArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicDeleteArgs {
-      name: None,
-      timeout_ms: 0,
-      purge: false,
+    #[inline]
+    fn default() -> Self {
+        TopicDeleteArgs {
+            name: None,
+            timeout_ms: 0,
+            purge: false,
+        }
     }
-  }
 }
 
 pub struct TopicDeleteBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicDeleteBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicDelete::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(TopicDelete::VT_TIMEOUT_MS, timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_purge(&mut self, purge: bool) {
-    self.fbb_.push_slot::<bool>(TopicDelete::VT_PURGE, purge, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicDeleteBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicDeleteBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicDelete::VT_NAME, name);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicDelete<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(TopicDelete::VT_TIMEOUT_MS, timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_purge(&mut self, purge: bool) {
+        self.fbb_.push_slot::<bool>(TopicDelete::VT_PURGE, purge, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicDeleteBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicDeleteBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicDelete<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicDelete<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicDelete");
-      ds.field("name", &self.name());
-      ds.field("timeout_ms", &self.timeout_ms());
-      ds.field("purge", &self.purge());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicDelete");
+        ds.field("name", &self.name());
+        ds.field("timeout_ms", &self.timeout_ms());
+        ds.field("purge", &self.purge());
+        ds.finish()
+    }
 }
-pub enum TopicDeleteReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicDeleteReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicDeleteReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicDeleteReply<'a> {
-  type Inner = TopicDeleteReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicDeleteReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicDeleteReply<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicDeleteReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicDeleteReplyArgs
-  ) -> ::flatbuffers::WIPOffset<TopicDeleteReply<'bldr>> {
-    let mut builder = TopicDeleteReplyBuilder::new(_fbb);
-    builder.add_id(args.id);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicDeleteReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicDeleteReplyArgs
+    ) -> ::flatbuffers::WIPOffset<TopicDeleteReply<'bldr>> {
+        let mut builder = TopicDeleteReplyBuilder::new(_fbb);
+        builder.add_id(args.id);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicDeleteReply::VT_ID, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn id(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicDeleteReply::VT_ID, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicDeleteReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("id", Self::VT_ID, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("id", Self::VT_ID, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicDeleteReplyArgs {
     pub id: u32,
 }
+
 impl<'a> Default for TopicDeleteReplyArgs {
-  #[inline]
-  fn default() -> Self {
-    TopicDeleteReplyArgs {
-      id: 0,
+    #[inline]
+    fn default() -> Self {
+        TopicDeleteReplyArgs {
+            id: 0,
+        }
     }
-  }
 }
 
 pub struct TopicDeleteReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicDeleteReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u32) {
-    self.fbb_.push_slot::<u32>(TopicDeleteReply::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicDeleteReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicDeleteReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u32) {
+        self.fbb_.push_slot::<u32>(TopicDeleteReply::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicDeleteReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicDeleteReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicDeleteReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicDeleteReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicDeleteReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicDeleteReply");
-      ds.field("id", &self.id());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicDeleteReply");
+        ds.field("id", &self.id());
+        ds.finish()
+    }
 }
-pub enum DeletedTopicListOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum DeletedTopicListOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct DeletedTopicList<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for DeletedTopicList<'a> {
-  type Inner = DeletedTopicList<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = DeletedTopicList<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> DeletedTopicList<'a> {
-  pub const VT_AFTER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_AFTER: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    DeletedTopicList { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args DeletedTopicListArgs
-  ) -> ::flatbuffers::WIPOffset<DeletedTopicList<'bldr>> {
-    let mut builder = DeletedTopicListBuilder::new(_fbb);
-    builder.add_after(args.after);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        DeletedTopicList { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args DeletedTopicListArgs
+    ) -> ::flatbuffers::WIPOffset<DeletedTopicList<'bldr>> {
+        let mut builder = DeletedTopicListBuilder::new(_fbb);
+        builder.add_after(args.after);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn after(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(DeletedTopicList::VT_AFTER, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn after(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(DeletedTopicList::VT_AFTER, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for DeletedTopicList<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("after", Self::VT_AFTER, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("after", Self::VT_AFTER, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct DeletedTopicListArgs {
     pub after: u32,
 }
+
 impl<'a> Default for DeletedTopicListArgs {
-  #[inline]
-  fn default() -> Self {
-    DeletedTopicListArgs {
-      after: 0,
+    #[inline]
+    fn default() -> Self {
+        DeletedTopicListArgs {
+            after: 0,
+        }
     }
-  }
 }
 
 pub struct DeletedTopicListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DeletedTopicListBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_after(&mut self, after: u32) {
-    self.fbb_.push_slot::<u32>(DeletedTopicList::VT_AFTER, after, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeletedTopicListBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    DeletedTopicListBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_after(&mut self, after: u32) {
+        self.fbb_.push_slot::<u32>(DeletedTopicList::VT_AFTER, after, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<DeletedTopicList<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeletedTopicListBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        DeletedTopicListBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<DeletedTopicList<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for DeletedTopicList<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("DeletedTopicList");
-      ds.field("after", &self.after());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("DeletedTopicList");
+        ds.field("after", &self.after());
+        ds.finish()
+    }
 }
-pub enum DeletedTopicSummaryOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum DeletedTopicSummaryOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct DeletedTopicSummary<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for DeletedTopicSummary<'a> {
-  type Inner = DeletedTopicSummary<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = DeletedTopicSummary<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> DeletedTopicSummary<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
-  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_DELETED_AT_MS: ::flatbuffers::VOffsetT = 12;
-  pub const VT_EXPIRES_AT_MS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_REPLICAS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_DELETED_AT_MS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_EXPIRES_AT_MS: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    DeletedTopicSummary { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args DeletedTopicSummaryArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<DeletedTopicSummary<'bldr>> {
-    let mut builder = DeletedTopicSummaryBuilder::new(_fbb);
-    builder.add_expires_at_ms(args.expires_at_ms);
-    builder.add_deleted_at_ms(args.deleted_at_ms);
-    builder.add_partitions(args.partitions);
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.add_id(args.id);
-    builder.add_replicas(args.replicas);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        DeletedTopicSummary { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args DeletedTopicSummaryArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<DeletedTopicSummary<'bldr>> {
+        let mut builder = DeletedTopicSummaryBuilder::new(_fbb);
+        builder.add_expires_at_ms(args.expires_at_ms);
+        builder.add_deleted_at_ms(args.deleted_at_ms);
+        builder.add_partitions(args.partitions);
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.add_id(args.id);
+        builder.add_replicas(args.replicas);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(DeletedTopicSummary::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(DeletedTopicSummary::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn partitions(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(DeletedTopicSummary::VT_PARTITIONS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn replicas(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(DeletedTopicSummary::VT_REPLICAS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn deleted_at_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(DeletedTopicSummary::VT_DELETED_AT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn expires_at_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(DeletedTopicSummary::VT_EXPIRES_AT_MS, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn id(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(DeletedTopicSummary::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(DeletedTopicSummary::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn partitions(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(DeletedTopicSummary::VT_PARTITIONS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn replicas(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(DeletedTopicSummary::VT_REPLICAS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn deleted_at_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(DeletedTopicSummary::VT_DELETED_AT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn expires_at_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(DeletedTopicSummary::VT_EXPIRES_AT_MS, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for DeletedTopicSummary<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u32>("partitions", Self::VT_PARTITIONS, false)?
-     .visit_field::<u8>("replicas", Self::VT_REPLICAS, false)?
-     .visit_field::<i64>("deleted_at_ms", Self::VT_DELETED_AT_MS, false)?
-     .visit_field::<i64>("expires_at_ms", Self::VT_EXPIRES_AT_MS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<u32>("partitions", Self::VT_PARTITIONS, false)?
+            .visit_field::<u8>("replicas", Self::VT_REPLICAS, false)?
+            .visit_field::<i64>("deleted_at_ms", Self::VT_DELETED_AT_MS, false)?
+            .visit_field::<i64>("expires_at_ms", Self::VT_EXPIRES_AT_MS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct DeletedTopicSummaryArgs<'a> {
     pub id: u32,
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
@@ -2486,713 +2699,777 @@ pub struct DeletedTopicSummaryArgs<'a> {
     pub deleted_at_ms: i64,
     pub expires_at_ms: i64,
 }
+
 impl<'a> Default for DeletedTopicSummaryArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    DeletedTopicSummaryArgs {
-      id: 0,
-      name: None,
-      partitions: 0,
-      replicas: 0,
-      deleted_at_ms: 0,
-      expires_at_ms: 0,
+    #[inline]
+    fn default() -> Self {
+        DeletedTopicSummaryArgs {
+            id: 0,
+            name: None,
+            partitions: 0,
+            replicas: 0,
+            deleted_at_ms: 0,
+            expires_at_ms: 0,
+        }
     }
-  }
 }
 
 pub struct DeletedTopicSummaryBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DeletedTopicSummaryBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u32) {
-    self.fbb_.push_slot::<u32>(DeletedTopicSummary::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DeletedTopicSummary::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_partitions(&mut self, partitions: u32) {
-    self.fbb_.push_slot::<u32>(DeletedTopicSummary::VT_PARTITIONS, partitions, 0);
-  }
-  #[inline]
-  pub fn add_replicas(&mut self, replicas: u8) {
-    self.fbb_.push_slot::<u8>(DeletedTopicSummary::VT_REPLICAS, replicas, 0);
-  }
-  #[inline]
-  pub fn add_deleted_at_ms(&mut self, deleted_at_ms: i64) {
-    self.fbb_.push_slot::<i64>(DeletedTopicSummary::VT_DELETED_AT_MS, deleted_at_ms, 0);
-  }
-  #[inline]
-  pub fn add_expires_at_ms(&mut self, expires_at_ms: i64) {
-    self.fbb_.push_slot::<i64>(DeletedTopicSummary::VT_EXPIRES_AT_MS, expires_at_ms, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeletedTopicSummaryBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    DeletedTopicSummaryBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u32) {
+        self.fbb_.push_slot::<u32>(DeletedTopicSummary::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<DeletedTopicSummary<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DeletedTopicSummary::VT_NAME, name);
+    }
+
+    #[inline]
+    pub fn add_partitions(&mut self, partitions: u32) {
+        self.fbb_.push_slot::<u32>(DeletedTopicSummary::VT_PARTITIONS, partitions, 0);
+    }
+
+    #[inline]
+    pub fn add_replicas(&mut self, replicas: u8) {
+        self.fbb_.push_slot::<u8>(DeletedTopicSummary::VT_REPLICAS, replicas, 0);
+    }
+
+    #[inline]
+    pub fn add_deleted_at_ms(&mut self, deleted_at_ms: i64) {
+        self.fbb_.push_slot::<i64>(DeletedTopicSummary::VT_DELETED_AT_MS, deleted_at_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_expires_at_ms(&mut self, expires_at_ms: i64) {
+        self.fbb_.push_slot::<i64>(DeletedTopicSummary::VT_EXPIRES_AT_MS, expires_at_ms, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeletedTopicSummaryBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        DeletedTopicSummaryBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<DeletedTopicSummary<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for DeletedTopicSummary<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("DeletedTopicSummary");
-      ds.field("id", &self.id());
-      ds.field("name", &self.name());
-      ds.field("partitions", &self.partitions());
-      ds.field("replicas", &self.replicas());
-      ds.field("deleted_at_ms", &self.deleted_at_ms());
-      ds.field("expires_at_ms", &self.expires_at_ms());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("DeletedTopicSummary");
+        ds.field("id", &self.id());
+        ds.field("name", &self.name());
+        ds.field("partitions", &self.partitions());
+        ds.field("replicas", &self.replicas());
+        ds.field("deleted_at_ms", &self.deleted_at_ms());
+        ds.field("expires_at_ms", &self.expires_at_ms());
+        ds.finish()
+    }
 }
-pub enum DeletedTopicListReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum DeletedTopicListReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct DeletedTopicListReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for DeletedTopicListReply<'a> {
-  type Inner = DeletedTopicListReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = DeletedTopicListReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> DeletedTopicListReply<'a> {
-  pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_TOPICS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    DeletedTopicListReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args DeletedTopicListReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<DeletedTopicListReply<'bldr>> {
-    let mut builder = DeletedTopicListReplyBuilder::new(_fbb);
-    if let Some(x) = args.topics { builder.add_topics(x); }
-    builder.add_more(args.more);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        DeletedTopicListReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args DeletedTopicListReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<DeletedTopicListReply<'bldr>> {
+        let mut builder = DeletedTopicListReplyBuilder::new(_fbb);
+        if let Some(x) = args.topics { builder.add_topics(x); }
+        builder.add_more(args.more);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary>>>>(DeletedTopicListReply::VT_TOPICS, None)}
-  }
-  #[inline]
-  pub fn more(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(DeletedTopicListReply::VT_MORE, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn topics(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary>>>>(DeletedTopicListReply::VT_TOPICS, None)}
+    }
+
+    #[inline]
+    pub fn more(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(DeletedTopicListReply::VT_MORE, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for DeletedTopicListReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary>>>>("topics", Self::VT_TOPICS, false)?
-     .visit_field::<bool>("more", Self::VT_MORE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary>>>>("topics", Self::VT_TOPICS, false)?
+            .visit_field::<bool>("more", Self::VT_MORE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct DeletedTopicListReplyArgs<'a> {
     pub topics: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<DeletedTopicSummary<'a>>>>>,
     pub more: bool,
 }
+
 impl<'a> Default for DeletedTopicListReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    DeletedTopicListReplyArgs {
-      topics: None,
-      more: false,
+    #[inline]
+    fn default() -> Self {
+        DeletedTopicListReplyArgs {
+            topics: None,
+            more: false,
+        }
     }
-  }
 }
 
 pub struct DeletedTopicListReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> DeletedTopicListReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<DeletedTopicSummary<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DeletedTopicListReply::VT_TOPICS, topics);
-  }
-  #[inline]
-  pub fn add_more(&mut self, more: bool) {
-    self.fbb_.push_slot::<bool>(DeletedTopicListReply::VT_MORE, more, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeletedTopicListReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    DeletedTopicListReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topics(&mut self, topics: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<DeletedTopicSummary<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(DeletedTopicListReply::VT_TOPICS, topics);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<DeletedTopicListReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_more(&mut self, more: bool) {
+        self.fbb_.push_slot::<bool>(DeletedTopicListReply::VT_MORE, more, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> DeletedTopicListReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        DeletedTopicListReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<DeletedTopicListReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for DeletedTopicListReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("DeletedTopicListReply");
-      ds.field("topics", &self.topics());
-      ds.field("more", &self.more());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("DeletedTopicListReply");
+        ds.field("topics", &self.topics());
+        ds.field("more", &self.more());
+        ds.finish()
+    }
 }
-pub enum TopicUndeleteOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicUndeleteOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicUndelete<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicUndelete<'a> {
-  type Inner = TopicUndelete<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicUndelete<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicUndelete<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicUndelete { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicUndeleteArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicUndelete<'bldr>> {
-    let mut builder = TopicUndeleteBuilder::new(_fbb);
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.add_id(args.id);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicUndelete { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicUndeleteArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicUndelete<'bldr>> {
+        let mut builder = TopicUndeleteBuilder::new(_fbb);
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.add_id(args.id);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicUndelete::VT_ID, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicUndelete::VT_NAME, None)}
-  }
+    #[inline]
+    pub fn id(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicUndelete::VT_ID, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicUndelete::VT_NAME, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicUndelete<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("id", Self::VT_ID, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("id", Self::VT_ID, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicUndeleteArgs<'a> {
     pub id: u32,
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for TopicUndeleteArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicUndeleteArgs {
-      id: 0,
-      name: None,
+    #[inline]
+    fn default() -> Self {
+        TopicUndeleteArgs {
+            id: 0,
+            name: None,
+        }
     }
-  }
 }
 
 pub struct TopicUndeleteBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicUndeleteBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: u32) {
-    self.fbb_.push_slot::<u32>(TopicUndelete::VT_ID, id, 0);
-  }
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicUndelete::VT_NAME, name);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicUndeleteBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicUndeleteBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: u32) {
+        self.fbb_.push_slot::<u32>(TopicUndelete::VT_ID, id, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicUndelete<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicUndelete::VT_NAME, name);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicUndeleteBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicUndeleteBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicUndelete<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicUndelete<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicUndelete");
-      ds.field("id", &self.id());
-      ds.field("name", &self.name());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicUndelete");
+        ds.field("id", &self.id());
+        ds.field("name", &self.name());
+        ds.finish()
+    }
 }
-pub enum TopicUndeleteReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicUndeleteReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicUndeleteReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicUndeleteReply<'a> {
-  type Inner = TopicUndeleteReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicUndeleteReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicUndeleteReply<'a> {
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicUndeleteReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicUndeleteReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicUndeleteReply<'bldr>> {
-    let mut builder = TopicUndeleteReplyBuilder::new(_fbb);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicUndeleteReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicUndeleteReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicUndeleteReply<'bldr>> {
+        let mut builder = TopicUndeleteReplyBuilder::new(_fbb);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topic(&self) -> Option<TopicInfo<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TopicInfo>>(TopicUndeleteReply::VT_TOPIC, None)}
-  }
+    #[inline]
+    pub fn topic(&self) -> Option<TopicInfo<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TopicInfo>>(TopicUndeleteReply::VT_TOPIC, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicUndeleteReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TopicInfo>>("topic", Self::VT_TOPIC, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<TopicInfo>>("topic", Self::VT_TOPIC, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicUndeleteReplyArgs<'a> {
     pub topic: Option<::flatbuffers::WIPOffset<TopicInfo<'a>>>,
 }
+
 impl<'a> Default for TopicUndeleteReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicUndeleteReplyArgs {
-      topic: None,
+    #[inline]
+    fn default() -> Self {
+        TopicUndeleteReplyArgs {
+            topic: None,
+        }
     }
-  }
 }
 
 pub struct TopicUndeleteReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicUndeleteReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<TopicInfo<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TopicInfo>>(TopicUndeleteReply::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicUndeleteReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicUndeleteReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<TopicInfo<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TopicInfo>>(TopicUndeleteReply::VT_TOPIC, topic);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicUndeleteReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicUndeleteReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicUndeleteReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicUndeleteReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicUndeleteReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicUndeleteReply");
-      ds.field("topic", &self.topic());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicUndeleteReply");
+        ds.field("topic", &self.topic());
+        ds.finish()
+    }
 }
-pub enum TopicPurgeOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicPurgeOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicPurge<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicPurge<'a> {
-  type Inner = TopicPurge<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicPurge<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicPurge<'a> {
-  pub const VT_IDS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_IDS: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicPurge { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicPurgeArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicPurge<'bldr>> {
-    let mut builder = TopicPurgeBuilder::new(_fbb);
-    if let Some(x) = args.ids { builder.add_ids(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicPurge { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicPurgeArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicPurge<'bldr>> {
+        let mut builder = TopicPurgeBuilder::new(_fbb);
+        if let Some(x) = args.ids { builder.add_ids(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn ids(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(TopicPurge::VT_IDS, None)}
-  }
+    #[inline]
+    pub fn ids(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(TopicPurge::VT_IDS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicPurge<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("ids", Self::VT_IDS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("ids", Self::VT_IDS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicPurgeArgs<'a> {
     pub ids: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
 }
+
 impl<'a> Default for TopicPurgeArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicPurgeArgs {
-      ids: None,
+    #[inline]
+    fn default() -> Self {
+        TopicPurgeArgs {
+            ids: None,
+        }
     }
-  }
 }
 
 pub struct TopicPurgeBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicPurgeBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_ids(&mut self, ids: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicPurge::VT_IDS, ids);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicPurgeBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicPurgeBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_ids(&mut self, ids: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicPurge::VT_IDS, ids);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicPurge<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicPurgeBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicPurgeBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicPurge<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicPurge<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicPurge");
-      ds.field("ids", &self.ids());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicPurge");
+        ds.field("ids", &self.ids());
+        ds.finish()
+    }
 }
-pub enum TopicPurgeReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicPurgeReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicPurgeReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicPurgeReply<'a> {
-  type Inner = TopicPurgeReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicPurgeReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicPurgeReply<'a> {
-  pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_VERSION: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicPurgeReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicPurgeReplyArgs
-  ) -> ::flatbuffers::WIPOffset<TopicPurgeReply<'bldr>> {
-    let mut builder = TopicPurgeReplyBuilder::new(_fbb);
-    builder.add_version(args.version);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicPurgeReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicPurgeReplyArgs
+    ) -> ::flatbuffers::WIPOffset<TopicPurgeReply<'bldr>> {
+        let mut builder = TopicPurgeReplyBuilder::new(_fbb);
+        builder.add_version(args.version);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn version(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicPurgeReply::VT_VERSION, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn version(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicPurgeReply::VT_VERSION, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicPurgeReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("version", Self::VT_VERSION, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("version", Self::VT_VERSION, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicPurgeReplyArgs {
     pub version: u64,
 }
+
 impl<'a> Default for TopicPurgeReplyArgs {
-  #[inline]
-  fn default() -> Self {
-    TopicPurgeReplyArgs {
-      version: 0,
+    #[inline]
+    fn default() -> Self {
+        TopicPurgeReplyArgs {
+            version: 0,
+        }
     }
-  }
 }
 
 pub struct TopicPurgeReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicPurgeReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_version(&mut self, version: u64) {
-    self.fbb_.push_slot::<u64>(TopicPurgeReply::VT_VERSION, version, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicPurgeReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicPurgeReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_version(&mut self, version: u64) {
+        self.fbb_.push_slot::<u64>(TopicPurgeReply::VT_VERSION, version, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicPurgeReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicPurgeReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicPurgeReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicPurgeReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicPurgeReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicPurgeReply");
-      ds.field("version", &self.version());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicPurgeReply");
+        ds.field("version", &self.version());
+        ds.finish()
+    }
 }
-pub enum TopicAlterOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicAlterOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicAlter<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicAlter<'a> {
-  type Inner = TopicAlter<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicAlter<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicAlter<'a> {
-  pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_RETENTION_MS: ::flatbuffers::VOffsetT = 8;
-  pub const VT_RETENTION_BYTES: ::flatbuffers::VOffsetT = 10;
-  pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 12;
-  pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 14;
-  pub const VT_FORCE: ::flatbuffers::VOffsetT = 16;
-  pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 18;
+    pub const VT_NAME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_RETENTION_MS: ::flatbuffers::VOffsetT = 8;
+    pub const VT_RETENTION_BYTES: ::flatbuffers::VOffsetT = 10;
+    pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_CLEANUP: ::flatbuffers::VOffsetT = 14;
+    pub const VT_FORCE: ::flatbuffers::VOffsetT = 16;
+    pub const VT_CONFIGS: ::flatbuffers::VOffsetT = 18;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicAlter { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicAlterArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicAlter<'bldr>> {
-    let mut builder = TopicAlterBuilder::new(_fbb);
-    if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
-    if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
-    if let Some(x) = args.configs { builder.add_configs(x); }
-    if let Some(x) = args.cleanup { builder.add_cleanup(x); }
-    builder.add_timeout_ms(args.timeout_ms);
-    if let Some(x) = args.partitions { builder.add_partitions(x); }
-    if let Some(x) = args.name { builder.add_name(x); }
-    builder.add_force(args.force);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicAlter { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicAlterArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicAlter<'bldr>> {
+        let mut builder = TopicAlterBuilder::new(_fbb);
+        if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
+        if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
+        if let Some(x) = args.configs { builder.add_configs(x); }
+        if let Some(x) = args.cleanup { builder.add_cleanup(x); }
+        builder.add_timeout_ms(args.timeout_ms);
+        if let Some(x) = args.partitions { builder.add_partitions(x); }
+        if let Some(x) = args.name { builder.add_name(x); }
+        builder.add_force(args.force);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn name(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicAlter::VT_NAME, None)}
-  }
-  #[inline]
-  pub fn partitions(&self) -> Option<u32> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicAlter::VT_PARTITIONS, None)}
-  }
-  #[inline]
-  pub fn retention_ms(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicAlter::VT_RETENTION_MS, None)}
-  }
-  #[inline]
-  pub fn retention_bytes(&self) -> Option<u64> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TopicAlter::VT_RETENTION_BYTES, None)}
-  }
-  #[inline]
-  pub fn timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TopicAlter::VT_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn cleanup(&self) -> Option<Cleanup<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Cleanup>>(TopicAlter::VT_CLEANUP, None)}
-  }
-  #[inline]
-  pub fn force(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(TopicAlter::VT_FORCE, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn configs(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicAlter::VT_CONFIGS, None)}
-  }
+    #[inline]
+    pub fn name(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicAlter::VT_NAME, None)}
+    }
+
+    #[inline]
+    pub fn partitions(&self) -> Option<u32> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicAlter::VT_PARTITIONS, None)}
+    }
+
+    #[inline]
+    pub fn retention_ms(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicAlter::VT_RETENTION_MS, None)}
+    }
+
+    #[inline]
+    pub fn retention_bytes(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicAlter::VT_RETENTION_BYTES, None)}
+    }
+
+    #[inline]
+    pub fn timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TopicAlter::VT_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn cleanup(&self) -> Option<Cleanup<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<Cleanup>>(TopicAlter::VT_CLEANUP, None)}
+    }
+
+    #[inline]
+    pub fn force(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TopicAlter::VT_FORCE, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn configs(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config>>>>(TopicAlter::VT_CONFIGS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicAlter<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
-     .visit_field::<u32>("partitions", Self::VT_PARTITIONS, false)?
-     .visit_field::<u64>("retention_ms", Self::VT_RETENTION_MS, false)?
-     .visit_field::<u64>("retention_bytes", Self::VT_RETENTION_BYTES, false)?
-     .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
-     .visit_field::<bool>("force", Self::VT_FORCE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<u32>("partitions", Self::VT_PARTITIONS, false)?
+            .visit_field::<u64>("retention_ms", Self::VT_RETENTION_MS, false)?
+            .visit_field::<u64>("retention_bytes", Self::VT_RETENTION_BYTES, false)?
+            .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<Cleanup>>("cleanup", Self::VT_CLEANUP, false)?
+            .visit_field::<bool>("force", Self::VT_FORCE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<Config>>>>("configs", Self::VT_CONFIGS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicAlterArgs<'a> {
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub partitions: Option<u32>,
@@ -3203,181 +3480,200 @@ pub struct TopicAlterArgs<'a> {
     pub force: bool,
     pub configs: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<Config<'a>>>>>,
 }
+
 impl<'a> Default for TopicAlterArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicAlterArgs {
-      name: None,
-      partitions: None,
-      retention_ms: None,
-      retention_bytes: None,
-      timeout_ms: 0,
-      cleanup: None,
-      force: false,
-      configs: None,
+    #[inline]
+    fn default() -> Self {
+        TopicAlterArgs {
+            name: None,
+            partitions: None,
+            retention_ms: None,
+            retention_bytes: None,
+            timeout_ms: 0,
+            cleanup: None,
+            force: false,
+            configs: None,
+        }
     }
-  }
 }
 
 pub struct TopicAlterBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicAlterBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicAlter::VT_NAME, name);
-  }
-  #[inline]
-  pub fn add_partitions(&mut self, partitions: u32) {
-    self.fbb_.push_slot_always::<u32>(TopicAlter::VT_PARTITIONS, partitions);
-  }
-  #[inline]
-  pub fn add_retention_ms(&mut self, retention_ms: u64) {
-    self.fbb_.push_slot_always::<u64>(TopicAlter::VT_RETENTION_MS, retention_ms);
-  }
-  #[inline]
-  pub fn add_retention_bytes(&mut self, retention_bytes: u64) {
-    self.fbb_.push_slot_always::<u64>(TopicAlter::VT_RETENTION_BYTES, retention_bytes);
-  }
-  #[inline]
-  pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(TopicAlter::VT_TIMEOUT_MS, timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_cleanup(&mut self, cleanup: ::flatbuffers::WIPOffset<Cleanup<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Cleanup>>(TopicAlter::VT_CLEANUP, cleanup);
-  }
-  #[inline]
-  pub fn add_force(&mut self, force: bool) {
-    self.fbb_.push_slot::<bool>(TopicAlter::VT_FORCE, force, false);
-  }
-  #[inline]
-  pub fn add_configs(&mut self, configs: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Config<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicAlter::VT_CONFIGS, configs);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicAlterBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicAlterBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicAlter::VT_NAME, name);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicAlter<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_partitions(&mut self, partitions: u32) {
+        self.fbb_.push_slot_always::<u32>(TopicAlter::VT_PARTITIONS, partitions);
+    }
+
+    #[inline]
+    pub fn add_retention_ms(&mut self, retention_ms: u64) {
+        self.fbb_.push_slot_always::<u64>(TopicAlter::VT_RETENTION_MS, retention_ms);
+    }
+
+    #[inline]
+    pub fn add_retention_bytes(&mut self, retention_bytes: u64) {
+        self.fbb_.push_slot_always::<u64>(TopicAlter::VT_RETENTION_BYTES, retention_bytes);
+    }
+
+    #[inline]
+    pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(TopicAlter::VT_TIMEOUT_MS, timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_cleanup(&mut self, cleanup: ::flatbuffers::WIPOffset<Cleanup<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<Cleanup>>(TopicAlter::VT_CLEANUP, cleanup);
+    }
+
+    #[inline]
+    pub fn add_force(&mut self, force: bool) {
+        self.fbb_.push_slot::<bool>(TopicAlter::VT_FORCE, force, false);
+    }
+
+    #[inline]
+    pub fn add_configs(&mut self, configs: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<Config<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicAlter::VT_CONFIGS, configs);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicAlterBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicAlterBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicAlter<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicAlter<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicAlter");
-      ds.field("name", &self.name());
-      ds.field("partitions", &self.partitions());
-      ds.field("retention_ms", &self.retention_ms());
-      ds.field("retention_bytes", &self.retention_bytes());
-      ds.field("timeout_ms", &self.timeout_ms());
-      ds.field("cleanup", &self.cleanup());
-      ds.field("force", &self.force());
-      ds.field("configs", &self.configs());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicAlter");
+        ds.field("name", &self.name());
+        ds.field("partitions", &self.partitions());
+        ds.field("retention_ms", &self.retention_ms());
+        ds.field("retention_bytes", &self.retention_bytes());
+        ds.field("timeout_ms", &self.timeout_ms());
+        ds.field("cleanup", &self.cleanup());
+        ds.field("force", &self.force());
+        ds.field("configs", &self.configs());
+        ds.finish()
+    }
 }
-pub enum TopicAlterReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TopicAlterReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TopicAlterReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TopicAlterReply<'a> {
-  type Inner = TopicAlterReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TopicAlterReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TopicAlterReply<'a> {
-  pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TOPIC: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TopicAlterReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TopicAlterReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TopicAlterReply<'bldr>> {
-    let mut builder = TopicAlterReplyBuilder::new(_fbb);
-    if let Some(x) = args.topic { builder.add_topic(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TopicAlterReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TopicAlterReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TopicAlterReply<'bldr>> {
+        let mut builder = TopicAlterReplyBuilder::new(_fbb);
+        if let Some(x) = args.topic { builder.add_topic(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn topic(&self) -> Option<TopicInfo<'a>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TopicInfo>>(TopicAlterReply::VT_TOPIC, None)}
-  }
+    #[inline]
+    pub fn topic(&self) -> Option<TopicInfo<'a>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<TopicInfo>>(TopicAlterReply::VT_TOPIC, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicAlterReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<TopicInfo>>("topic", Self::VT_TOPIC, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<TopicInfo>>("topic", Self::VT_TOPIC, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TopicAlterReplyArgs<'a> {
     pub topic: Option<::flatbuffers::WIPOffset<TopicInfo<'a>>>,
 }
+
 impl<'a> Default for TopicAlterReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TopicAlterReplyArgs {
-      topic: None,
+    #[inline]
+    fn default() -> Self {
+        TopicAlterReplyArgs {
+            topic: None,
+        }
     }
-  }
 }
 
 pub struct TopicAlterReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicAlterReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<TopicInfo<'b >>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TopicInfo>>(TopicAlterReply::VT_TOPIC, topic);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicAlterReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TopicAlterReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_topic(&mut self, topic: ::flatbuffers::WIPOffset<TopicInfo<'b >>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<TopicInfo>>(TopicAlterReply::VT_TOPIC, topic);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicAlterReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicAlterReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TopicAlterReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TopicAlterReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TopicAlterReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TopicAlterReply");
-      ds.field("topic", &self.topic());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TopicAlterReply");
+        ds.field("topic", &self.topic());
+        ds.finish()
+    }
 }

@@ -2,1094 +2,1193 @@
 // @generated
 extern crate alloc;
 
-
 pub enum TransactionInitOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionInit<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionInit<'a> {
-  type Inner = TransactionInit<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionInit<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionInit<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 6;
-  pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 8;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 10;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 8;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionInit { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionInitArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionInit<'bldr>> {
-    let mut builder = TransactionInitBuilder::new(_fbb);
-    builder.add_producer(args.producer);
-    builder.add_timeout_ms(args.timeout_ms);
-    if let Some(x) = args.id { builder.add_id(x); }
-    builder.add_epoch(args.epoch);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionInit { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionInitArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionInit<'bldr>> {
+        let mut builder = TransactionInitBuilder::new(_fbb);
+        builder.add_producer(args.producer);
+        builder.add_timeout_ms(args.timeout_ms);
+        if let Some(x) = args.id { builder.add_id(x); }
+        builder.add_epoch(args.epoch);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionInit::VT_ID, None)}
-  }
-  #[inline]
-  pub fn timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TransactionInit::VT_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn producer(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionInit::VT_PRODUCER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn epoch(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(TransactionInit::VT_EPOCH, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn id(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionInit::VT_ID, None)}
+    }
+
+    #[inline]
+    pub fn timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TransactionInit::VT_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn producer(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionInit::VT_PRODUCER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(TransactionInit::VT_EPOCH, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionInit<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
-     .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
-     .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
-     .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
+            .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
+            .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
+            .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionInitArgs<'a> {
     pub id: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub timeout_ms: u32,
     pub producer: u64,
     pub epoch: u16,
 }
+
 impl<'a> Default for TransactionInitArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionInitArgs {
-      id: None,
-      timeout_ms: 0,
-      producer: 0,
-      epoch: 0,
+    #[inline]
+    fn default() -> Self {
+        TransactionInitArgs {
+            id: None,
+            timeout_ms: 0,
+            producer: 0,
+            epoch: 0,
+        }
     }
-  }
 }
 
 pub struct TransactionInitBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionInitBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionInit::VT_ID, id);
-  }
-  #[inline]
-  pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(TransactionInit::VT_TIMEOUT_MS, timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_producer(&mut self, producer: u64) {
-    self.fbb_.push_slot::<u64>(TransactionInit::VT_PRODUCER, producer, 0);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: u16) {
-    self.fbb_.push_slot::<u16>(TransactionInit::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionInitBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionInitBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionInit::VT_ID, id);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionInit<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(TransactionInit::VT_TIMEOUT_MS, timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_producer(&mut self, producer: u64) {
+        self.fbb_.push_slot::<u64>(TransactionInit::VT_PRODUCER, producer, 0);
+    }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: u16) {
+        self.fbb_.push_slot::<u16>(TransactionInit::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionInitBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionInitBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionInit<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionInit<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionInit");
-      ds.field("id", &self.id());
-      ds.field("timeout_ms", &self.timeout_ms());
-      ds.field("producer", &self.producer());
-      ds.field("epoch", &self.epoch());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionInit");
+        ds.field("id", &self.id());
+        ds.field("timeout_ms", &self.timeout_ms());
+        ds.field("producer", &self.producer());
+        ds.field("epoch", &self.epoch());
+        ds.finish()
+    }
 }
-pub enum TransactionEndOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionEndOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionEnd<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionEnd<'a> {
-  type Inner = TransactionEnd<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionEnd<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionEnd<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 6;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 8;
-  pub const VT_COMMIT: ::flatbuffers::VOffsetT = 10;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 8;
+    pub const VT_COMMIT: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionEnd { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionEndArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionEnd<'bldr>> {
-    let mut builder = TransactionEndBuilder::new(_fbb);
-    builder.add_producer(args.producer);
-    if let Some(x) = args.id { builder.add_id(x); }
-    builder.add_epoch(args.epoch);
-    builder.add_commit(args.commit);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionEnd { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionEndArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionEnd<'bldr>> {
+        let mut builder = TransactionEndBuilder::new(_fbb);
+        builder.add_producer(args.producer);
+        if let Some(x) = args.id { builder.add_id(x); }
+        builder.add_epoch(args.epoch);
+        builder.add_commit(args.commit);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionEnd::VT_ID, None)}
-  }
-  #[inline]
-  pub fn producer(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionEnd::VT_PRODUCER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn epoch(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(TransactionEnd::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn commit(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(TransactionEnd::VT_COMMIT, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn id(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionEnd::VT_ID, None)}
+    }
+
+    #[inline]
+    pub fn producer(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionEnd::VT_PRODUCER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(TransactionEnd::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn commit(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TransactionEnd::VT_COMMIT, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionEnd<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
-     .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
-     .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<bool>("commit", Self::VT_COMMIT, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
+            .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
+            .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<bool>("commit", Self::VT_COMMIT, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionEndArgs<'a> {
     pub id: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub producer: u64,
     pub epoch: u16,
     pub commit: bool,
 }
+
 impl<'a> Default for TransactionEndArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionEndArgs {
-      id: None,
-      producer: 0,
-      epoch: 0,
-      commit: false,
+    #[inline]
+    fn default() -> Self {
+        TransactionEndArgs {
+            id: None,
+            producer: 0,
+            epoch: 0,
+            commit: false,
+        }
     }
-  }
 }
 
 pub struct TransactionEndBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionEndBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionEnd::VT_ID, id);
-  }
-  #[inline]
-  pub fn add_producer(&mut self, producer: u64) {
-    self.fbb_.push_slot::<u64>(TransactionEnd::VT_PRODUCER, producer, 0);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: u16) {
-    self.fbb_.push_slot::<u16>(TransactionEnd::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_commit(&mut self, commit: bool) {
-    self.fbb_.push_slot::<bool>(TransactionEnd::VT_COMMIT, commit, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionEndBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionEndBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionEnd::VT_ID, id);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionEnd<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_producer(&mut self, producer: u64) {
+        self.fbb_.push_slot::<u64>(TransactionEnd::VT_PRODUCER, producer, 0);
+    }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: u16) {
+        self.fbb_.push_slot::<u16>(TransactionEnd::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_commit(&mut self, commit: bool) {
+        self.fbb_.push_slot::<bool>(TransactionEnd::VT_COMMIT, commit, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionEndBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionEndBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionEnd<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionEnd<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionEnd");
-      ds.field("id", &self.id());
-      ds.field("producer", &self.producer());
-      ds.field("epoch", &self.epoch());
-      ds.field("commit", &self.commit());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionEnd");
+        ds.field("id", &self.id());
+        ds.field("producer", &self.producer());
+        ds.field("epoch", &self.epoch());
+        ds.field("commit", &self.commit());
+        ds.finish()
+    }
 }
-pub enum TransactionAbortOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionAbortOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionAbort<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionAbort<'a> {
-  type Inner = TransactionAbort<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionAbort<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionAbort<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionAbort { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionAbortArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionAbort<'bldr>> {
-    let mut builder = TransactionAbortBuilder::new(_fbb);
-    if let Some(x) = args.id { builder.add_id(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionAbort { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionAbortArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionAbort<'bldr>> {
+        let mut builder = TransactionAbortBuilder::new(_fbb);
+        if let Some(x) = args.id { builder.add_id(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionAbort::VT_ID, None)}
-  }
+    #[inline]
+    pub fn id(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionAbort::VT_ID, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionAbort<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionAbortArgs<'a> {
     pub id: Option<::flatbuffers::WIPOffset<&'a str>>,
 }
+
 impl<'a> Default for TransactionAbortArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionAbortArgs {
-      id: None,
+    #[inline]
+    fn default() -> Self {
+        TransactionAbortArgs {
+            id: None,
+        }
     }
-  }
 }
 
 pub struct TransactionAbortBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionAbortBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionAbort::VT_ID, id);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionAbortBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionAbortBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionAbort::VT_ID, id);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionAbort<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionAbortBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionAbortBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionAbort<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionAbort<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionAbort");
-      ds.field("id", &self.id());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionAbort");
+        ds.field("id", &self.id());
+        ds.finish()
+    }
 }
-pub enum TransactionChangedOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionChangedOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionChanged<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionChanged<'a> {
-  type Inner = TransactionChanged<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionChanged<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionChanged<'a> {
-  pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 4;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ABORTED: ::flatbuffers::VOffsetT = 8;
+    pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ABORTED: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionChanged { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionChangedArgs
-  ) -> ::flatbuffers::WIPOffset<TransactionChanged<'bldr>> {
-    let mut builder = TransactionChangedBuilder::new(_fbb);
-    builder.add_producer(args.producer);
-    builder.add_epoch(args.epoch);
-    builder.add_aborted(args.aborted);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionChanged { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionChangedArgs
+    ) -> ::flatbuffers::WIPOffset<TransactionChanged<'bldr>> {
+        let mut builder = TransactionChangedBuilder::new(_fbb);
+        builder.add_producer(args.producer);
+        builder.add_epoch(args.epoch);
+        builder.add_aborted(args.aborted);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn producer(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionChanged::VT_PRODUCER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn epoch(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(TransactionChanged::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn aborted(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(TransactionChanged::VT_ABORTED, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn producer(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionChanged::VT_PRODUCER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(TransactionChanged::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn aborted(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TransactionChanged::VT_ABORTED, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionChanged<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
-     .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<bool>("aborted", Self::VT_ABORTED, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
+            .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<bool>("aborted", Self::VT_ABORTED, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionChangedArgs {
     pub producer: u64,
     pub epoch: u16,
     pub aborted: bool,
 }
+
 impl<'a> Default for TransactionChangedArgs {
-  #[inline]
-  fn default() -> Self {
-    TransactionChangedArgs {
-      producer: 0,
-      epoch: 0,
-      aborted: false,
+    #[inline]
+    fn default() -> Self {
+        TransactionChangedArgs {
+            producer: 0,
+            epoch: 0,
+            aborted: false,
+        }
     }
-  }
 }
 
 pub struct TransactionChangedBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionChangedBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_producer(&mut self, producer: u64) {
-    self.fbb_.push_slot::<u64>(TransactionChanged::VT_PRODUCER, producer, 0);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: u16) {
-    self.fbb_.push_slot::<u16>(TransactionChanged::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_aborted(&mut self, aborted: bool) {
-    self.fbb_.push_slot::<bool>(TransactionChanged::VT_ABORTED, aborted, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionChangedBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionChangedBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_producer(&mut self, producer: u64) {
+        self.fbb_.push_slot::<u64>(TransactionChanged::VT_PRODUCER, producer, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionChanged<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: u16) {
+        self.fbb_.push_slot::<u16>(TransactionChanged::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_aborted(&mut self, aborted: bool) {
+        self.fbb_.push_slot::<bool>(TransactionChanged::VT_ABORTED, aborted, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionChangedBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionChangedBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionChanged<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionChanged<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionChanged");
-      ds.field("producer", &self.producer());
-      ds.field("epoch", &self.epoch());
-      ds.field("aborted", &self.aborted());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionChanged");
+        ds.field("producer", &self.producer());
+        ds.field("epoch", &self.epoch());
+        ds.field("aborted", &self.aborted());
+        ds.finish()
+    }
 }
-pub enum TransactionBatchOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionBatchOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionBatch<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionBatch<'a> {
-  type Inner = TransactionBatch<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionBatch<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionBatch<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
-  pub const VT_NAME_TAG: ::flatbuffers::VOffsetT = 8;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_BYTES: ::flatbuffers::VOffsetT = 6;
+    pub const VT_NAME_TAG: ::flatbuffers::VOffsetT = 8;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionBatch { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionBatchArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionBatch<'bldr>> {
-    let mut builder = TransactionBatchBuilder::new(_fbb);
-    if let Some(x) = args.bytes { builder.add_bytes(x); }
-    builder.add_partition(args.partition);
-    builder.add_name_tag(args.name_tag);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionBatch { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionBatchArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionBatch<'bldr>> {
+        let mut builder = TransactionBatchBuilder::new(_fbb);
+        if let Some(x) = args.bytes { builder.add_bytes(x); }
+        builder.add_partition(args.partition);
+        builder.add_name_tag(args.name_tag);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TransactionBatch::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn bytes(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(TransactionBatch::VT_BYTES, None)}
-  }
-  #[inline]
-  pub fn name_tag(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(TransactionBatch::VT_NAME_TAG, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TransactionBatch::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> Option<::flatbuffers::Vector<'a, u8>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(TransactionBatch::VT_BYTES, None)}
+    }
+
+    #[inline]
+    pub fn name_tag(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(TransactionBatch::VT_NAME_TAG, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionBatch<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("bytes", Self::VT_BYTES, false)?
-     .visit_field::<u8>("name_tag", Self::VT_NAME_TAG, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("bytes", Self::VT_BYTES, false)?
+            .visit_field::<u8>("name_tag", Self::VT_NAME_TAG, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionBatchArgs<'a> {
     pub partition: u32,
     pub bytes: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub name_tag: u8,
 }
+
 impl<'a> Default for TransactionBatchArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionBatchArgs {
-      partition: 0,
-      bytes: None,
-      name_tag: 0,
+    #[inline]
+    fn default() -> Self {
+        TransactionBatchArgs {
+            partition: 0,
+            bytes: None,
+            name_tag: 0,
+        }
     }
-  }
 }
 
 pub struct TransactionBatchBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionBatchBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(TransactionBatch::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_bytes(&mut self, bytes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionBatch::VT_BYTES, bytes);
-  }
-  #[inline]
-  pub fn add_name_tag(&mut self, name_tag: u8) {
-    self.fbb_.push_slot::<u8>(TransactionBatch::VT_NAME_TAG, name_tag, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionBatchBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionBatchBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(TransactionBatch::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionBatch<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_bytes(&mut self, bytes: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u8>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionBatch::VT_BYTES, bytes);
+    }
+
+    #[inline]
+    pub fn add_name_tag(&mut self, name_tag: u8) {
+        self.fbb_.push_slot::<u8>(TransactionBatch::VT_NAME_TAG, name_tag, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionBatchBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionBatchBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionBatch<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionBatch<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionBatch");
-      ds.field("partition", &self.partition());
-      ds.field("bytes", &self.bytes());
-      ds.field("name_tag", &self.name_tag());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionBatch");
+        ds.field("partition", &self.partition());
+        ds.field("bytes", &self.bytes());
+        ds.field("name_tag", &self.name_tag());
+        ds.finish()
+    }
 }
-pub enum TransactionAcceptanceOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionAcceptanceOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionAcceptance<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionAcceptance<'a> {
-  type Inner = TransactionAcceptance<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionAcceptance<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionAcceptance<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LEASE: ::flatbuffers::VOffsetT = 8;
-  pub const VT_OFFSET: ::flatbuffers::VOffsetT = 10;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_QUEUE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LEASE: ::flatbuffers::VOffsetT = 8;
+    pub const VT_OFFSET: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionAcceptance { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionAcceptanceArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionAcceptance<'bldr>> {
-    let mut builder = TransactionAcceptanceBuilder::new(_fbb);
-    builder.add_offset(args.offset);
-    builder.add_lease(args.lease);
-    if let Some(x) = args.queue { builder.add_queue(x); }
-    builder.add_partition(args.partition);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionAcceptance { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionAcceptanceArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionAcceptance<'bldr>> {
+        let mut builder = TransactionAcceptanceBuilder::new(_fbb);
+        builder.add_offset(args.offset);
+        builder.add_lease(args.lease);
+        if let Some(x) = args.queue { builder.add_queue(x); }
+        builder.add_partition(args.partition);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TransactionAcceptance::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn queue(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionAcceptance::VT_QUEUE, None)}
-  }
-  #[inline]
-  pub fn lease(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionAcceptance::VT_LEASE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn offset(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionAcceptance::VT_OFFSET, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TransactionAcceptance::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn queue(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionAcceptance::VT_QUEUE, None)}
+    }
+
+    #[inline]
+    pub fn lease(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionAcceptance::VT_LEASE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionAcceptance::VT_OFFSET, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionAcceptance<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
-     .visit_field::<u64>("lease", Self::VT_LEASE, false)?
-     .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("queue", Self::VT_QUEUE, false)?
+            .visit_field::<u64>("lease", Self::VT_LEASE, false)?
+            .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionAcceptanceArgs<'a> {
     pub partition: u32,
     pub queue: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub lease: u64,
     pub offset: u64,
 }
+
 impl<'a> Default for TransactionAcceptanceArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionAcceptanceArgs {
-      partition: 0,
-      queue: None,
-      lease: 0,
-      offset: 0,
+    #[inline]
+    fn default() -> Self {
+        TransactionAcceptanceArgs {
+            partition: 0,
+            queue: None,
+            lease: 0,
+            offset: 0,
+        }
     }
-  }
 }
 
 pub struct TransactionAcceptanceBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionAcceptanceBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(TransactionAcceptance::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionAcceptance::VT_QUEUE, queue);
-  }
-  #[inline]
-  pub fn add_lease(&mut self, lease: u64) {
-    self.fbb_.push_slot::<u64>(TransactionAcceptance::VT_LEASE, lease, 0);
-  }
-  #[inline]
-  pub fn add_offset(&mut self, offset: u64) {
-    self.fbb_.push_slot::<u64>(TransactionAcceptance::VT_OFFSET, offset, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionAcceptanceBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionAcceptanceBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(TransactionAcceptance::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionAcceptance<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_queue(&mut self, queue: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionAcceptance::VT_QUEUE, queue);
+    }
+
+    #[inline]
+    pub fn add_lease(&mut self, lease: u64) {
+        self.fbb_.push_slot::<u64>(TransactionAcceptance::VT_LEASE, lease, 0);
+    }
+
+    #[inline]
+    pub fn add_offset(&mut self, offset: u64) {
+        self.fbb_.push_slot::<u64>(TransactionAcceptance::VT_OFFSET, offset, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionAcceptanceBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionAcceptanceBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionAcceptance<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionAcceptance<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionAcceptance");
-      ds.field("partition", &self.partition());
-      ds.field("queue", &self.queue());
-      ds.field("lease", &self.lease());
-      ds.field("offset", &self.offset());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionAcceptance");
+        ds.field("partition", &self.partition());
+        ds.field("queue", &self.queue());
+        ds.field("lease", &self.lease());
+        ds.field("offset", &self.offset());
+        ds.finish()
+    }
 }
-pub enum TransactionOffsetOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionOffsetOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionOffset<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionOffset<'a> {
-  type Inner = TransactionOffset<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionOffset<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionOffset<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_OFFSET: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LEADER_EPOCH: ::flatbuffers::VOffsetT = 8;
-  pub const VT_LOST: ::flatbuffers::VOffsetT = 10;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_OFFSET: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LEADER_EPOCH: ::flatbuffers::VOffsetT = 8;
+    pub const VT_LOST: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionOffset { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionOffsetArgs
-  ) -> ::flatbuffers::WIPOffset<TransactionOffset<'bldr>> {
-    let mut builder = TransactionOffsetBuilder::new(_fbb);
-    builder.add_lost(args.lost);
-    builder.add_leader_epoch(args.leader_epoch);
-    builder.add_offset(args.offset);
-    builder.add_partition(args.partition);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionOffset { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionOffsetArgs
+    ) -> ::flatbuffers::WIPOffset<TransactionOffset<'bldr>> {
+        let mut builder = TransactionOffsetBuilder::new(_fbb);
+        builder.add_lost(args.lost);
+        builder.add_leader_epoch(args.leader_epoch);
+        builder.add_offset(args.offset);
+        builder.add_partition(args.partition);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TransactionOffset::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn offset(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionOffset::VT_OFFSET, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn leader_epoch(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionOffset::VT_LEADER_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn lost(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionOffset::VT_LOST, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TransactionOffset::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn offset(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionOffset::VT_OFFSET, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn leader_epoch(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionOffset::VT_LEADER_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn lost(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionOffset::VT_LOST, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionOffset<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
-     .visit_field::<u64>("leader_epoch", Self::VT_LEADER_EPOCH, false)?
-     .visit_field::<u64>("lost", Self::VT_LOST, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<u64>("offset", Self::VT_OFFSET, false)?
+            .visit_field::<u64>("leader_epoch", Self::VT_LEADER_EPOCH, false)?
+            .visit_field::<u64>("lost", Self::VT_LOST, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionOffsetArgs {
     pub partition: u32,
     pub offset: u64,
     pub leader_epoch: u64,
     pub lost: u64,
 }
+
 impl<'a> Default for TransactionOffsetArgs {
-  #[inline]
-  fn default() -> Self {
-    TransactionOffsetArgs {
-      partition: 0,
-      offset: 0,
-      leader_epoch: 0,
-      lost: 0,
+    #[inline]
+    fn default() -> Self {
+        TransactionOffsetArgs {
+            partition: 0,
+            offset: 0,
+            leader_epoch: 0,
+            lost: 0,
+        }
     }
-  }
 }
 
 pub struct TransactionOffsetBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionOffsetBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(TransactionOffset::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_offset(&mut self, offset: u64) {
-    self.fbb_.push_slot::<u64>(TransactionOffset::VT_OFFSET, offset, 0);
-  }
-  #[inline]
-  pub fn add_leader_epoch(&mut self, leader_epoch: u64) {
-    self.fbb_.push_slot::<u64>(TransactionOffset::VT_LEADER_EPOCH, leader_epoch, 0);
-  }
-  #[inline]
-  pub fn add_lost(&mut self, lost: u64) {
-    self.fbb_.push_slot::<u64>(TransactionOffset::VT_LOST, lost, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionOffsetBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionOffsetBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(TransactionOffset::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionOffset<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_offset(&mut self, offset: u64) {
+        self.fbb_.push_slot::<u64>(TransactionOffset::VT_OFFSET, offset, 0);
+    }
+
+    #[inline]
+    pub fn add_leader_epoch(&mut self, leader_epoch: u64) {
+        self.fbb_.push_slot::<u64>(TransactionOffset::VT_LEADER_EPOCH, leader_epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_lost(&mut self, lost: u64) {
+        self.fbb_.push_slot::<u64>(TransactionOffset::VT_LOST, lost, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionOffsetBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionOffsetBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionOffset<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionOffset<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionOffset");
-      ds.field("partition", &self.partition());
-      ds.field("offset", &self.offset());
-      ds.field("leader_epoch", &self.leader_epoch());
-      ds.field("lost", &self.lost());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionOffset");
+        ds.field("partition", &self.partition());
+        ds.field("offset", &self.offset());
+        ds.field("leader_epoch", &self.leader_epoch());
+        ds.field("lost", &self.lost());
+        ds.finish()
+    }
 }
-pub enum TransactionWriteOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionWriteOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionWrite<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionWrite<'a> {
-  type Inner = TransactionWrite<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionWrite<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionWrite<'a> {
-  pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 4;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ATOMIC_NUMBER: ::flatbuffers::VOffsetT = 8;
-  pub const VT_SENT_BEFORE: ::flatbuffers::VOffsetT = 10;
-  pub const VT_BATCHES: ::flatbuffers::VOffsetT = 12;
-  pub const VT_ACCEPTANCES: ::flatbuffers::VOffsetT = 14;
-  pub const VT_GROUP: ::flatbuffers::VOffsetT = 16;
-  pub const VT_MEMBER: ::flatbuffers::VOffsetT = 18;
-  pub const VT_MEMBER_EPOCH: ::flatbuffers::VOffsetT = 20;
-  pub const VT_OFFSETS: ::flatbuffers::VOffsetT = 22;
+    pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ATOMIC_NUMBER: ::flatbuffers::VOffsetT = 8;
+    pub const VT_SENT_BEFORE: ::flatbuffers::VOffsetT = 10;
+    pub const VT_BATCHES: ::flatbuffers::VOffsetT = 12;
+    pub const VT_ACCEPTANCES: ::flatbuffers::VOffsetT = 14;
+    pub const VT_GROUP: ::flatbuffers::VOffsetT = 16;
+    pub const VT_MEMBER: ::flatbuffers::VOffsetT = 18;
+    pub const VT_MEMBER_EPOCH: ::flatbuffers::VOffsetT = 20;
+    pub const VT_OFFSETS: ::flatbuffers::VOffsetT = 22;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionWrite { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionWriteArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionWrite<'bldr>> {
-    let mut builder = TransactionWriteBuilder::new(_fbb);
-    builder.add_atomic_number(args.atomic_number);
-    builder.add_producer(args.producer);
-    if let Some(x) = args.offsets { builder.add_offsets(x); }
-    builder.add_member_epoch(args.member_epoch);
-    if let Some(x) = args.member { builder.add_member(x); }
-    if let Some(x) = args.group { builder.add_group(x); }
-    if let Some(x) = args.acceptances { builder.add_acceptances(x); }
-    if let Some(x) = args.batches { builder.add_batches(x); }
-    builder.add_epoch(args.epoch);
-    builder.add_sent_before(args.sent_before);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionWrite { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionWriteArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionWrite<'bldr>> {
+        let mut builder = TransactionWriteBuilder::new(_fbb);
+        builder.add_atomic_number(args.atomic_number);
+        builder.add_producer(args.producer);
+        if let Some(x) = args.offsets { builder.add_offsets(x); }
+        builder.add_member_epoch(args.member_epoch);
+        if let Some(x) = args.member { builder.add_member(x); }
+        if let Some(x) = args.group { builder.add_group(x); }
+        if let Some(x) = args.acceptances { builder.add_acceptances(x); }
+        if let Some(x) = args.batches { builder.add_batches(x); }
+        builder.add_epoch(args.epoch);
+        builder.add_sent_before(args.sent_before);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn producer(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionWrite::VT_PRODUCER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn epoch(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(TransactionWrite::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn atomic_number(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionWrite::VT_ATOMIC_NUMBER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn sent_before(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(TransactionWrite::VT_SENT_BEFORE, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn batches(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionBatch<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionBatch>>>>(TransactionWrite::VT_BATCHES, None)}
-  }
-  #[inline]
-  pub fn acceptances(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionAcceptance<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionAcceptance>>>>(TransactionWrite::VT_ACCEPTANCES, None)}
-  }
-  #[inline]
-  pub fn group(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionWrite::VT_GROUP, None)}
-  }
-  #[inline]
-  pub fn member(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionWrite::VT_MEMBER, None)}
-  }
-  #[inline]
-  pub fn member_epoch(&self) -> i32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i32>(TransactionWrite::VT_MEMBER_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn offsets(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionOffset<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionOffset>>>>(TransactionWrite::VT_OFFSETS, None)}
-  }
+    #[inline]
+    pub fn producer(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionWrite::VT_PRODUCER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(TransactionWrite::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn atomic_number(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionWrite::VT_ATOMIC_NUMBER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn sent_before(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TransactionWrite::VT_SENT_BEFORE, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn batches(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionBatch<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionBatch>>>>(TransactionWrite::VT_BATCHES, None)}
+    }
+
+    #[inline]
+    pub fn acceptances(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionAcceptance<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionAcceptance>>>>(TransactionWrite::VT_ACCEPTANCES, None)}
+    }
+
+    #[inline]
+    pub fn group(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionWrite::VT_GROUP, None)}
+    }
+
+    #[inline]
+    pub fn member(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionWrite::VT_MEMBER, None)}
+    }
+
+    #[inline]
+    pub fn member_epoch(&self) -> i32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i32>(TransactionWrite::VT_MEMBER_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn offsets(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionOffset<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionOffset>>>>(TransactionWrite::VT_OFFSETS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionWrite<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
-     .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u64>("atomic_number", Self::VT_ATOMIC_NUMBER, false)?
-     .visit_field::<bool>("sent_before", Self::VT_SENT_BEFORE, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TransactionBatch>>>>("batches", Self::VT_BATCHES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TransactionAcceptance>>>>("acceptances", Self::VT_ACCEPTANCES, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
-     .visit_field::<i32>("member_epoch", Self::VT_MEMBER_EPOCH, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TransactionOffset>>>>("offsets", Self::VT_OFFSETS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
+            .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<u64>("atomic_number", Self::VT_ATOMIC_NUMBER, false)?
+            .visit_field::<bool>("sent_before", Self::VT_SENT_BEFORE, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TransactionBatch>>>>("batches", Self::VT_BATCHES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TransactionAcceptance>>>>("acceptances", Self::VT_ACCEPTANCES, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("group", Self::VT_GROUP, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("member", Self::VT_MEMBER, false)?
+            .visit_field::<i32>("member_epoch", Self::VT_MEMBER_EPOCH, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TransactionOffset>>>>("offsets", Self::VT_OFFSETS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionWriteArgs<'a> {
     pub producer: u64,
     pub epoch: u16,
@@ -1102,360 +1201,397 @@ pub struct TransactionWriteArgs<'a> {
     pub member_epoch: i32,
     pub offsets: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionOffset<'a>>>>>,
 }
+
 impl<'a> Default for TransactionWriteArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionWriteArgs {
-      producer: 0,
-      epoch: 0,
-      atomic_number: 0,
-      sent_before: false,
-      batches: None,
-      acceptances: None,
-      group: None,
-      member: None,
-      member_epoch: 0,
-      offsets: None,
+    #[inline]
+    fn default() -> Self {
+        TransactionWriteArgs {
+            producer: 0,
+            epoch: 0,
+            atomic_number: 0,
+            sent_before: false,
+            batches: None,
+            acceptances: None,
+            group: None,
+            member: None,
+            member_epoch: 0,
+            offsets: None,
+        }
     }
-  }
 }
 
 pub struct TransactionWriteBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionWriteBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_producer(&mut self, producer: u64) {
-    self.fbb_.push_slot::<u64>(TransactionWrite::VT_PRODUCER, producer, 0);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: u16) {
-    self.fbb_.push_slot::<u16>(TransactionWrite::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_atomic_number(&mut self, atomic_number: u64) {
-    self.fbb_.push_slot::<u64>(TransactionWrite::VT_ATOMIC_NUMBER, atomic_number, 0);
-  }
-  #[inline]
-  pub fn add_sent_before(&mut self, sent_before: bool) {
-    self.fbb_.push_slot::<bool>(TransactionWrite::VT_SENT_BEFORE, sent_before, false);
-  }
-  #[inline]
-  pub fn add_batches(&mut self, batches: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TransactionBatch<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_BATCHES, batches);
-  }
-  #[inline]
-  pub fn add_acceptances(&mut self, acceptances: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TransactionAcceptance<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_ACCEPTANCES, acceptances);
-  }
-  #[inline]
-  pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_GROUP, group);
-  }
-  #[inline]
-  pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_MEMBER, member);
-  }
-  #[inline]
-  pub fn add_member_epoch(&mut self, member_epoch: i32) {
-    self.fbb_.push_slot::<i32>(TransactionWrite::VT_MEMBER_EPOCH, member_epoch, 0);
-  }
-  #[inline]
-  pub fn add_offsets(&mut self, offsets: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TransactionOffset<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_OFFSETS, offsets);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionWriteBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionWriteBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_producer(&mut self, producer: u64) {
+        self.fbb_.push_slot::<u64>(TransactionWrite::VT_PRODUCER, producer, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionWrite<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: u16) {
+        self.fbb_.push_slot::<u16>(TransactionWrite::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_atomic_number(&mut self, atomic_number: u64) {
+        self.fbb_.push_slot::<u64>(TransactionWrite::VT_ATOMIC_NUMBER, atomic_number, 0);
+    }
+
+    #[inline]
+    pub fn add_sent_before(&mut self, sent_before: bool) {
+        self.fbb_.push_slot::<bool>(TransactionWrite::VT_SENT_BEFORE, sent_before, false);
+    }
+
+    #[inline]
+    pub fn add_batches(&mut self, batches: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TransactionBatch<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_BATCHES, batches);
+    }
+
+    #[inline]
+    pub fn add_acceptances(&mut self, acceptances: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TransactionAcceptance<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_ACCEPTANCES, acceptances);
+    }
+
+    #[inline]
+    pub fn add_group(&mut self, group: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_GROUP, group);
+    }
+
+    #[inline]
+    pub fn add_member(&mut self, member: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_MEMBER, member);
+    }
+
+    #[inline]
+    pub fn add_member_epoch(&mut self, member_epoch: i32) {
+        self.fbb_.push_slot::<i32>(TransactionWrite::VT_MEMBER_EPOCH, member_epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_offsets(&mut self, offsets: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TransactionOffset<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionWrite::VT_OFFSETS, offsets);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionWriteBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionWriteBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionWrite<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionWrite<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionWrite");
-      ds.field("producer", &self.producer());
-      ds.field("epoch", &self.epoch());
-      ds.field("atomic_number", &self.atomic_number());
-      ds.field("sent_before", &self.sent_before());
-      ds.field("batches", &self.batches());
-      ds.field("acceptances", &self.acceptances());
-      ds.field("group", &self.group());
-      ds.field("member", &self.member());
-      ds.field("member_epoch", &self.member_epoch());
-      ds.field("offsets", &self.offsets());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionWrite");
+        ds.field("producer", &self.producer());
+        ds.field("epoch", &self.epoch());
+        ds.field("atomic_number", &self.atomic_number());
+        ds.field("sent_before", &self.sent_before());
+        ds.field("batches", &self.batches());
+        ds.field("acceptances", &self.acceptances());
+        ds.field("group", &self.group());
+        ds.field("member", &self.member());
+        ds.field("member_epoch", &self.member_epoch());
+        ds.field("offsets", &self.offsets());
+        ds.finish()
+    }
 }
-pub enum TransactionListOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionListOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionList<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionList<'a> {
-  type Inner = TransactionList<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionList<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionList<'a> {
-  pub const VT_HOME: ::flatbuffers::VOffsetT = 4;
-  pub const VT_AFTER: ::flatbuffers::VOffsetT = 6;
-  pub const VT_ID: ::flatbuffers::VOffsetT = 8;
-  pub const VT_UNFINISHED_ONLY: ::flatbuffers::VOffsetT = 10;
+    pub const VT_HOME: ::flatbuffers::VOffsetT = 4;
+    pub const VT_AFTER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 8;
+    pub const VT_UNFINISHED_ONLY: ::flatbuffers::VOffsetT = 10;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionList { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionListArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionList<'bldr>> {
-    let mut builder = TransactionListBuilder::new(_fbb);
-    if let Some(x) = args.id { builder.add_id(x); }
-    if let Some(x) = args.after { builder.add_after(x); }
-    builder.add_home(args.home);
-    builder.add_unfinished_only(args.unfinished_only);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionList { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionListArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionList<'bldr>> {
+        let mut builder = TransactionListBuilder::new(_fbb);
+        if let Some(x) = args.id { builder.add_id(x); }
+        if let Some(x) = args.after { builder.add_after(x); }
+        builder.add_home(args.home);
+        builder.add_unfinished_only(args.unfinished_only);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn home(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TransactionList::VT_HOME, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn after(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionList::VT_AFTER, None)}
-  }
-  #[inline]
-  pub fn id(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionList::VT_ID, None)}
-  }
-  #[inline]
-  pub fn unfinished_only(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(TransactionList::VT_UNFINISHED_ONLY, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn home(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TransactionList::VT_HOME, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn after(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionList::VT_AFTER, None)}
+    }
+
+    #[inline]
+    pub fn id(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionList::VT_ID, None)}
+    }
+
+    #[inline]
+    pub fn unfinished_only(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TransactionList::VT_UNFINISHED_ONLY, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionList<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("home", Self::VT_HOME, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("after", Self::VT_AFTER, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
-     .visit_field::<bool>("unfinished_only", Self::VT_UNFINISHED_ONLY, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("home", Self::VT_HOME, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("after", Self::VT_AFTER, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
+            .visit_field::<bool>("unfinished_only", Self::VT_UNFINISHED_ONLY, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionListArgs<'a> {
     pub home: u32,
     pub after: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub id: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub unfinished_only: bool,
 }
+
 impl<'a> Default for TransactionListArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionListArgs {
-      home: 0,
-      after: None,
-      id: None,
-      unfinished_only: false,
+    #[inline]
+    fn default() -> Self {
+        TransactionListArgs {
+            home: 0,
+            after: None,
+            id: None,
+            unfinished_only: false,
+        }
     }
-  }
 }
 
 pub struct TransactionListBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionListBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_home(&mut self, home: u32) {
-    self.fbb_.push_slot::<u32>(TransactionList::VT_HOME, home, 0);
-  }
-  #[inline]
-  pub fn add_after(&mut self, after: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionList::VT_AFTER, after);
-  }
-  #[inline]
-  pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionList::VT_ID, id);
-  }
-  #[inline]
-  pub fn add_unfinished_only(&mut self, unfinished_only: bool) {
-    self.fbb_.push_slot::<bool>(TransactionList::VT_UNFINISHED_ONLY, unfinished_only, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionListBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionListBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_home(&mut self, home: u32) {
+        self.fbb_.push_slot::<u32>(TransactionList::VT_HOME, home, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionList<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_after(&mut self, after: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionList::VT_AFTER, after);
+    }
+
+    #[inline]
+    pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionList::VT_ID, id);
+    }
+
+    #[inline]
+    pub fn add_unfinished_only(&mut self, unfinished_only: bool) {
+        self.fbb_.push_slot::<bool>(TransactionList::VT_UNFINISHED_ONLY, unfinished_only, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionListBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionListBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionList<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionList<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionList");
-      ds.field("home", &self.home());
-      ds.field("after", &self.after());
-      ds.field("id", &self.id());
-      ds.field("unfinished_only", &self.unfinished_only());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionList");
+        ds.field("home", &self.home());
+        ds.field("after", &self.after());
+        ds.field("id", &self.id());
+        ds.field("unfinished_only", &self.unfinished_only());
+        ds.finish()
+    }
 }
-pub enum TransactionStatusOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionStatusOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionStatus<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionStatus<'a> {
-  type Inner = TransactionStatus<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionStatus<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionStatus<'a> {
-  pub const VT_ID: ::flatbuffers::VOffsetT = 4;
-  pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 6;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 8;
-  pub const VT_STATE: ::flatbuffers::VOffsetT = 10;
-  pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 12;
-  pub const VT_BEGAN_MS: ::flatbuffers::VOffsetT = 14;
-  pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 16;
+    pub const VT_ID: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 6;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 8;
+    pub const VT_STATE: ::flatbuffers::VOffsetT = 10;
+    pub const VT_TIMEOUT_MS: ::flatbuffers::VOffsetT = 12;
+    pub const VT_BEGAN_MS: ::flatbuffers::VOffsetT = 14;
+    pub const VT_PARTITIONS: ::flatbuffers::VOffsetT = 16;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionStatus { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionStatusArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionStatus<'bldr>> {
-    let mut builder = TransactionStatusBuilder::new(_fbb);
-    builder.add_began_ms(args.began_ms);
-    builder.add_producer(args.producer);
-    if let Some(x) = args.partitions { builder.add_partitions(x); }
-    builder.add_timeout_ms(args.timeout_ms);
-    if let Some(x) = args.id { builder.add_id(x); }
-    builder.add_epoch(args.epoch);
-    builder.add_state(args.state);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionStatus { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionStatusArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionStatus<'bldr>> {
+        let mut builder = TransactionStatusBuilder::new(_fbb);
+        builder.add_began_ms(args.began_ms);
+        builder.add_producer(args.producer);
+        if let Some(x) = args.partitions { builder.add_partitions(x); }
+        builder.add_timeout_ms(args.timeout_ms);
+        if let Some(x) = args.id { builder.add_id(x); }
+        builder.add_epoch(args.epoch);
+        builder.add_state(args.state);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn id(&self) -> Option<&'a str> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionStatus::VT_ID, None)}
-  }
-  #[inline]
-  pub fn producer(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionStatus::VT_PRODUCER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn epoch(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(TransactionStatus::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn state(&self) -> u8 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u8>(TransactionStatus::VT_STATE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn timeout_ms(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TransactionStatus::VT_TIMEOUT_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn began_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(TransactionStatus::VT_BEGAN_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(TransactionStatus::VT_PARTITIONS, None)}
-  }
+    #[inline]
+    pub fn id(&self) -> Option<&'a str> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TransactionStatus::VT_ID, None)}
+    }
+
+    #[inline]
+    pub fn producer(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionStatus::VT_PRODUCER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(TransactionStatus::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn state(&self) -> u8 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u8>(TransactionStatus::VT_STATE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn timeout_ms(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TransactionStatus::VT_TIMEOUT_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn began_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(TransactionStatus::VT_BEGAN_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn partitions(&self) -> Option<::flatbuffers::Vector<'a, u32>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u32>>>(TransactionStatus::VT_PARTITIONS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionStatus<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
-     .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
-     .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u8>("state", Self::VT_STATE, false)?
-     .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
-     .visit_field::<i64>("began_ms", Self::VT_BEGAN_MS, false)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("partitions", Self::VT_PARTITIONS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("id", Self::VT_ID, false)?
+            .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
+            .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<u8>("state", Self::VT_STATE, false)?
+            .visit_field::<u32>("timeout_ms", Self::VT_TIMEOUT_MS, false)?
+            .visit_field::<i64>("began_ms", Self::VT_BEGAN_MS, false)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u32>>>("partitions", Self::VT_PARTITIONS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionStatusArgs<'a> {
     pub id: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub producer: u64,
@@ -1465,411 +1601,450 @@ pub struct TransactionStatusArgs<'a> {
     pub began_ms: i64,
     pub partitions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u32>>>,
 }
+
 impl<'a> Default for TransactionStatusArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionStatusArgs {
-      id: None,
-      producer: 0,
-      epoch: 0,
-      state: 0,
-      timeout_ms: 0,
-      began_ms: 0,
-      partitions: None,
+    #[inline]
+    fn default() -> Self {
+        TransactionStatusArgs {
+            id: None,
+            producer: 0,
+            epoch: 0,
+            state: 0,
+            timeout_ms: 0,
+            began_ms: 0,
+            partitions: None,
+        }
     }
-  }
 }
 
 pub struct TransactionStatusBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionStatusBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionStatus::VT_ID, id);
-  }
-  #[inline]
-  pub fn add_producer(&mut self, producer: u64) {
-    self.fbb_.push_slot::<u64>(TransactionStatus::VT_PRODUCER, producer, 0);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: u16) {
-    self.fbb_.push_slot::<u16>(TransactionStatus::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_state(&mut self, state: u8) {
-    self.fbb_.push_slot::<u8>(TransactionStatus::VT_STATE, state, 0);
-  }
-  #[inline]
-  pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
-    self.fbb_.push_slot::<u32>(TransactionStatus::VT_TIMEOUT_MS, timeout_ms, 0);
-  }
-  #[inline]
-  pub fn add_began_ms(&mut self, began_ms: i64) {
-    self.fbb_.push_slot::<i64>(TransactionStatus::VT_BEGAN_MS, began_ms, 0);
-  }
-  #[inline]
-  pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionStatus::VT_PARTITIONS, partitions);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionStatusBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionStatusBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_id(&mut self, id: ::flatbuffers::WIPOffset<&'b  str>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionStatus::VT_ID, id);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionStatus<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_producer(&mut self, producer: u64) {
+        self.fbb_.push_slot::<u64>(TransactionStatus::VT_PRODUCER, producer, 0);
+    }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: u16) {
+        self.fbb_.push_slot::<u16>(TransactionStatus::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_state(&mut self, state: u8) {
+        self.fbb_.push_slot::<u8>(TransactionStatus::VT_STATE, state, 0);
+    }
+
+    #[inline]
+    pub fn add_timeout_ms(&mut self, timeout_ms: u32) {
+        self.fbb_.push_slot::<u32>(TransactionStatus::VT_TIMEOUT_MS, timeout_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_began_ms(&mut self, began_ms: i64) {
+        self.fbb_.push_slot::<i64>(TransactionStatus::VT_BEGAN_MS, began_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_partitions(&mut self, partitions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , u32>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionStatus::VT_PARTITIONS, partitions);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionStatusBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionStatusBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionStatus<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionStatus<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionStatus");
-      ds.field("id", &self.id());
-      ds.field("producer", &self.producer());
-      ds.field("epoch", &self.epoch());
-      ds.field("state", &self.state());
-      ds.field("timeout_ms", &self.timeout_ms());
-      ds.field("began_ms", &self.began_ms());
-      ds.field("partitions", &self.partitions());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionStatus");
+        ds.field("id", &self.id());
+        ds.field("producer", &self.producer());
+        ds.field("epoch", &self.epoch());
+        ds.field("state", &self.state());
+        ds.field("timeout_ms", &self.timeout_ms());
+        ds.field("began_ms", &self.began_ms());
+        ds.field("partitions", &self.partitions());
+        ds.finish()
+    }
 }
-pub enum TransactionListReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionListReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionListReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionListReply<'a> {
-  type Inner = TransactionListReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionListReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionListReply<'a> {
-  pub const VT_TRANSACTIONS: ::flatbuffers::VOffsetT = 4;
-  pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
+    pub const VT_TRANSACTIONS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_MORE: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionListReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionListReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionListReply<'bldr>> {
-    let mut builder = TransactionListReplyBuilder::new(_fbb);
-    if let Some(x) = args.transactions { builder.add_transactions(x); }
-    builder.add_more(args.more);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionListReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionListReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionListReply<'bldr>> {
+        let mut builder = TransactionListReplyBuilder::new(_fbb);
+        if let Some(x) = args.transactions { builder.add_transactions(x); }
+        builder.add_more(args.more);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn transactions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionStatus<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionStatus>>>>(TransactionListReply::VT_TRANSACTIONS, None)}
-  }
-  #[inline]
-  pub fn more(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(TransactionListReply::VT_MORE, Some(false)).unwrap()}
-  }
+    #[inline]
+    pub fn transactions(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionStatus<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionStatus>>>>(TransactionListReply::VT_TRANSACTIONS, None)}
+    }
+
+    #[inline]
+    pub fn more(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TransactionListReply::VT_MORE, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionListReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TransactionStatus>>>>("transactions", Self::VT_TRANSACTIONS, false)?
-     .visit_field::<bool>("more", Self::VT_MORE, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<TransactionStatus>>>>("transactions", Self::VT_TRANSACTIONS, false)?
+            .visit_field::<bool>("more", Self::VT_MORE, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionListReplyArgs<'a> {
     pub transactions: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<TransactionStatus<'a>>>>>,
     pub more: bool,
 }
+
 impl<'a> Default for TransactionListReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionListReplyArgs {
-      transactions: None,
-      more: false,
+    #[inline]
+    fn default() -> Self {
+        TransactionListReplyArgs {
+            transactions: None,
+            more: false,
+        }
     }
-  }
 }
 
 pub struct TransactionListReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionListReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_transactions(&mut self, transactions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TransactionStatus<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionListReply::VT_TRANSACTIONS, transactions);
-  }
-  #[inline]
-  pub fn add_more(&mut self, more: bool) {
-    self.fbb_.push_slot::<bool>(TransactionListReply::VT_MORE, more, false);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionListReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionListReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_transactions(&mut self, transactions: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<TransactionStatus<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionListReply::VT_TRANSACTIONS, transactions);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionListReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_more(&mut self, more: bool) {
+        self.fbb_.push_slot::<bool>(TransactionListReply::VT_MORE, more, false);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionListReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionListReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionListReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionListReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionListReply");
-      ds.field("transactions", &self.transactions());
-      ds.field("more", &self.more());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionListReply");
+        ds.field("transactions", &self.transactions());
+        ds.field("more", &self.more());
+        ds.finish()
+    }
 }
-pub enum TransactionProducersOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionProducersOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionProducers<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionProducers<'a> {
-  type Inner = TransactionProducers<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionProducers<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionProducers<'a> {
-  pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
-  pub const VT_ABORT: ::flatbuffers::VOffsetT = 6;
+    pub const VT_PARTITION: ::flatbuffers::VOffsetT = 4;
+    pub const VT_ABORT: ::flatbuffers::VOffsetT = 6;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionProducers { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionProducersArgs
-  ) -> ::flatbuffers::WIPOffset<TransactionProducers<'bldr>> {
-    let mut builder = TransactionProducersBuilder::new(_fbb);
-    builder.add_abort(args.abort);
-    builder.add_partition(args.partition);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionProducers { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionProducersArgs
+    ) -> ::flatbuffers::WIPOffset<TransactionProducers<'bldr>> {
+        let mut builder = TransactionProducersBuilder::new(_fbb);
+        builder.add_abort(args.abort);
+        builder.add_partition(args.partition);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn partition(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(TransactionProducers::VT_PARTITION, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn abort(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(TransactionProducers::VT_ABORT, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn partition(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(TransactionProducers::VT_PARTITION, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn abort(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TransactionProducers::VT_ABORT, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionProducers<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
-     .visit_field::<u64>("abort", Self::VT_ABORT, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u32>("partition", Self::VT_PARTITION, false)?
+            .visit_field::<u64>("abort", Self::VT_ABORT, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionProducersArgs {
     pub partition: u32,
     pub abort: u64,
 }
+
 impl<'a> Default for TransactionProducersArgs {
-  #[inline]
-  fn default() -> Self {
-    TransactionProducersArgs {
-      partition: 0,
-      abort: 0,
+    #[inline]
+    fn default() -> Self {
+        TransactionProducersArgs {
+            partition: 0,
+            abort: 0,
+        }
     }
-  }
 }
 
 pub struct TransactionProducersBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionProducersBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_partition(&mut self, partition: u32) {
-    self.fbb_.push_slot::<u32>(TransactionProducers::VT_PARTITION, partition, 0);
-  }
-  #[inline]
-  pub fn add_abort(&mut self, abort: u64) {
-    self.fbb_.push_slot::<u64>(TransactionProducers::VT_ABORT, abort, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionProducersBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionProducersBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_partition(&mut self, partition: u32) {
+        self.fbb_.push_slot::<u32>(TransactionProducers::VT_PARTITION, partition, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionProducers<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_abort(&mut self, abort: u64) {
+        self.fbb_.push_slot::<u64>(TransactionProducers::VT_ABORT, abort, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionProducersBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionProducersBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionProducers<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionProducers<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionProducers");
-      ds.field("partition", &self.partition());
-      ds.field("abort", &self.abort());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionProducers");
+        ds.field("partition", &self.partition());
+        ds.field("abort", &self.abort());
+        ds.finish()
+    }
 }
-pub enum PartitionProducerOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum PartitionProducerOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct PartitionProducer<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for PartitionProducer<'a> {
-  type Inner = PartitionProducer<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = PartitionProducer<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> PartitionProducer<'a> {
-  pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 4;
-  pub const VT_EPOCH: ::flatbuffers::VOffsetT = 6;
-  pub const VT_LAST_SEQUENCE: ::flatbuffers::VOffsetT = 8;
-  pub const VT_LAST_APPEND_MS: ::flatbuffers::VOffsetT = 10;
-  pub const VT_IS_OPEN: ::flatbuffers::VOffsetT = 12;
-  pub const VT_FIRST_OFFSET: ::flatbuffers::VOffsetT = 14;
+    pub const VT_PRODUCER: ::flatbuffers::VOffsetT = 4;
+    pub const VT_EPOCH: ::flatbuffers::VOffsetT = 6;
+    pub const VT_LAST_SEQUENCE: ::flatbuffers::VOffsetT = 8;
+    pub const VT_LAST_APPEND_MS: ::flatbuffers::VOffsetT = 10;
+    pub const VT_IS_OPEN: ::flatbuffers::VOffsetT = 12;
+    pub const VT_FIRST_OFFSET: ::flatbuffers::VOffsetT = 14;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    PartitionProducer { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args PartitionProducerArgs
-  ) -> ::flatbuffers::WIPOffset<PartitionProducer<'bldr>> {
-    let mut builder = PartitionProducerBuilder::new(_fbb);
-    builder.add_first_offset(args.first_offset);
-    builder.add_last_append_ms(args.last_append_ms);
-    builder.add_producer(args.producer);
-    builder.add_last_sequence(args.last_sequence);
-    builder.add_epoch(args.epoch);
-    builder.add_is_open(args.is_open);
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        PartitionProducer { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args PartitionProducerArgs
+    ) -> ::flatbuffers::WIPOffset<PartitionProducer<'bldr>> {
+        let mut builder = PartitionProducerBuilder::new(_fbb);
+        builder.add_first_offset(args.first_offset);
+        builder.add_last_append_ms(args.last_append_ms);
+        builder.add_producer(args.producer);
+        builder.add_last_sequence(args.last_sequence);
+        builder.add_epoch(args.epoch);
+        builder.add_is_open(args.is_open);
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn producer(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(PartitionProducer::VT_PRODUCER, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn epoch(&self) -> u16 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u16>(PartitionProducer::VT_EPOCH, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn last_sequence(&self) -> u32 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u32>(PartitionProducer::VT_LAST_SEQUENCE, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn last_append_ms(&self) -> i64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<i64>(PartitionProducer::VT_LAST_APPEND_MS, Some(0)).unwrap()}
-  }
-  #[inline]
-  pub fn is_open(&self) -> bool {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<bool>(PartitionProducer::VT_IS_OPEN, Some(false)).unwrap()}
-  }
-  #[inline]
-  pub fn first_offset(&self) -> u64 {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<u64>(PartitionProducer::VT_FIRST_OFFSET, Some(0)).unwrap()}
-  }
+    #[inline]
+    pub fn producer(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(PartitionProducer::VT_PRODUCER, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn epoch(&self) -> u16 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u16>(PartitionProducer::VT_EPOCH, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn last_sequence(&self) -> u32 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u32>(PartitionProducer::VT_LAST_SEQUENCE, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn last_append_ms(&self) -> i64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<i64>(PartitionProducer::VT_LAST_APPEND_MS, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn is_open(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(PartitionProducer::VT_IS_OPEN, Some(false)).unwrap()}
+    }
+
+    #[inline]
+    pub fn first_offset(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(PartitionProducer::VT_FIRST_OFFSET, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for PartitionProducer<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
-     .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
-     .visit_field::<u32>("last_sequence", Self::VT_LAST_SEQUENCE, false)?
-     .visit_field::<i64>("last_append_ms", Self::VT_LAST_APPEND_MS, false)?
-     .visit_field::<bool>("is_open", Self::VT_IS_OPEN, false)?
-     .visit_field::<u64>("first_offset", Self::VT_FIRST_OFFSET, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<u64>("producer", Self::VT_PRODUCER, false)?
+            .visit_field::<u16>("epoch", Self::VT_EPOCH, false)?
+            .visit_field::<u32>("last_sequence", Self::VT_LAST_SEQUENCE, false)?
+            .visit_field::<i64>("last_append_ms", Self::VT_LAST_APPEND_MS, false)?
+            .visit_field::<bool>("is_open", Self::VT_IS_OPEN, false)?
+            .visit_field::<u64>("first_offset", Self::VT_FIRST_OFFSET, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct PartitionProducerArgs {
     pub producer: u64,
     pub epoch: u16,
@@ -1878,169 +2053,186 @@ pub struct PartitionProducerArgs {
     pub is_open: bool,
     pub first_offset: u64,
 }
+
 impl<'a> Default for PartitionProducerArgs {
-  #[inline]
-  fn default() -> Self {
-    PartitionProducerArgs {
-      producer: 0,
-      epoch: 0,
-      last_sequence: 0,
-      last_append_ms: 0,
-      is_open: false,
-      first_offset: 0,
+    #[inline]
+    fn default() -> Self {
+        PartitionProducerArgs {
+            producer: 0,
+            epoch: 0,
+            last_sequence: 0,
+            last_append_ms: 0,
+            is_open: false,
+            first_offset: 0,
+        }
     }
-  }
 }
 
 pub struct PartitionProducerBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> PartitionProducerBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_producer(&mut self, producer: u64) {
-    self.fbb_.push_slot::<u64>(PartitionProducer::VT_PRODUCER, producer, 0);
-  }
-  #[inline]
-  pub fn add_epoch(&mut self, epoch: u16) {
-    self.fbb_.push_slot::<u16>(PartitionProducer::VT_EPOCH, epoch, 0);
-  }
-  #[inline]
-  pub fn add_last_sequence(&mut self, last_sequence: u32) {
-    self.fbb_.push_slot::<u32>(PartitionProducer::VT_LAST_SEQUENCE, last_sequence, 0);
-  }
-  #[inline]
-  pub fn add_last_append_ms(&mut self, last_append_ms: i64) {
-    self.fbb_.push_slot::<i64>(PartitionProducer::VT_LAST_APPEND_MS, last_append_ms, 0);
-  }
-  #[inline]
-  pub fn add_is_open(&mut self, is_open: bool) {
-    self.fbb_.push_slot::<bool>(PartitionProducer::VT_IS_OPEN, is_open, false);
-  }
-  #[inline]
-  pub fn add_first_offset(&mut self, first_offset: u64) {
-    self.fbb_.push_slot::<u64>(PartitionProducer::VT_FIRST_OFFSET, first_offset, 0);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartitionProducerBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    PartitionProducerBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_producer(&mut self, producer: u64) {
+        self.fbb_.push_slot::<u64>(PartitionProducer::VT_PRODUCER, producer, 0);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<PartitionProducer<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn add_epoch(&mut self, epoch: u16) {
+        self.fbb_.push_slot::<u16>(PartitionProducer::VT_EPOCH, epoch, 0);
+    }
+
+    #[inline]
+    pub fn add_last_sequence(&mut self, last_sequence: u32) {
+        self.fbb_.push_slot::<u32>(PartitionProducer::VT_LAST_SEQUENCE, last_sequence, 0);
+    }
+
+    #[inline]
+    pub fn add_last_append_ms(&mut self, last_append_ms: i64) {
+        self.fbb_.push_slot::<i64>(PartitionProducer::VT_LAST_APPEND_MS, last_append_ms, 0);
+    }
+
+    #[inline]
+    pub fn add_is_open(&mut self, is_open: bool) {
+        self.fbb_.push_slot::<bool>(PartitionProducer::VT_IS_OPEN, is_open, false);
+    }
+
+    #[inline]
+    pub fn add_first_offset(&mut self, first_offset: u64) {
+        self.fbb_.push_slot::<u64>(PartitionProducer::VT_FIRST_OFFSET, first_offset, 0);
+    }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> PartitionProducerBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        PartitionProducerBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<PartitionProducer<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for PartitionProducer<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("PartitionProducer");
-      ds.field("producer", &self.producer());
-      ds.field("epoch", &self.epoch());
-      ds.field("last_sequence", &self.last_sequence());
-      ds.field("last_append_ms", &self.last_append_ms());
-      ds.field("is_open", &self.is_open());
-      ds.field("first_offset", &self.first_offset());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("PartitionProducer");
+        ds.field("producer", &self.producer());
+        ds.field("epoch", &self.epoch());
+        ds.field("last_sequence", &self.last_sequence());
+        ds.field("last_append_ms", &self.last_append_ms());
+        ds.field("is_open", &self.is_open());
+        ds.field("first_offset", &self.first_offset());
+        ds.finish()
+    }
 }
-pub enum TransactionProducersReplyOffset {}
-#[derive(Copy, Clone, PartialEq)]
 
+pub enum TransactionProducersReplyOffset {}
+
+#[derive(Copy, Clone, PartialEq)]
 pub struct TransactionProducersReply<'a> {
-  pub _tab: ::flatbuffers::Table<'a>,
+    pub _tab: ::flatbuffers::Table<'a>,
 }
 
 impl<'a> ::flatbuffers::Follow<'a> for TransactionProducersReply<'a> {
-  type Inner = TransactionProducersReply<'a>;
-  #[inline]
-  unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
-    Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
-  }
+    type Inner = TransactionProducersReply<'a>;
+
+    #[inline]
+    unsafe fn follow(buf: &'a [u8], loc: usize) -> Self::Inner {
+        Self { _tab: unsafe { ::flatbuffers::Table::new(buf, loc) } }
+    }
 }
 
 impl<'a> TransactionProducersReply<'a> {
-  pub const VT_PRODUCERS: ::flatbuffers::VOffsetT = 4;
+    pub const VT_PRODUCERS: ::flatbuffers::VOffsetT = 4;
 
-  #[inline]
-  pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
-    TransactionProducersReply { _tab: table }
-  }
-  #[allow(unused_mut)]
-  pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
-    _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
-    args: &'args TransactionProducersReplyArgs<'args>
-  ) -> ::flatbuffers::WIPOffset<TransactionProducersReply<'bldr>> {
-    let mut builder = TransactionProducersReplyBuilder::new(_fbb);
-    if let Some(x) = args.producers { builder.add_producers(x); }
-    builder.finish()
-  }
+    #[inline]
+    pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
+        TransactionProducersReply { _tab: table }
+    }
+
+    #[allow(unused_mut)]
+    pub fn create<'bldr: 'args, 'args: 'mut_bldr, 'mut_bldr, A: ::flatbuffers::Allocator + 'bldr>(
+        _fbb: &'mut_bldr mut ::flatbuffers::FlatBufferBuilder<'bldr, A>,
+        args: &'args TransactionProducersReplyArgs<'args>
+    ) -> ::flatbuffers::WIPOffset<TransactionProducersReply<'bldr>> {
+        let mut builder = TransactionProducersReplyBuilder::new(_fbb);
+        if let Some(x) = args.producers { builder.add_producers(x); }
+        builder.finish()
+    }
 
 
-  #[inline]
-  pub fn producers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionProducer<'a>>>> {
-    // Safety:
-    // Created from valid Table for this object
-    // which contains a valid value in this slot
-    unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionProducer>>>>(TransactionProducersReply::VT_PRODUCERS, None)}
-  }
+    #[inline]
+    pub fn producers(&self) -> Option<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionProducer<'a>>>> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionProducer>>>>(TransactionProducersReply::VT_PRODUCERS, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TransactionProducersReply<'_> {
-  #[inline]
-  fn run_verifier(
-    v: &mut ::flatbuffers::Verifier, pos: usize
-  ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
-    v.visit_table(pos)?
-     .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<PartitionProducer>>>>("producers", Self::VT_PRODUCERS, false)?
-     .finish();
-    Ok(())
-  }
+    #[inline]
+    fn run_verifier(
+        v: &mut ::flatbuffers::Verifier, pos: usize
+    ) -> Result<(), ::flatbuffers::InvalidFlatbuffer> {
+        v.visit_table(pos)?
+            .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, ::flatbuffers::ForwardsUOffset<PartitionProducer>>>>("producers", Self::VT_PRODUCERS, false)?
+            .finish();
+        Ok(())
+    }
 }
+
 pub struct TransactionProducersReplyArgs<'a> {
     pub producers: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, ::flatbuffers::ForwardsUOffset<PartitionProducer<'a>>>>>,
 }
+
 impl<'a> Default for TransactionProducersReplyArgs<'a> {
-  #[inline]
-  fn default() -> Self {
-    TransactionProducersReplyArgs {
-      producers: None,
+    #[inline]
+    fn default() -> Self {
+        TransactionProducersReplyArgs {
+            producers: None,
+        }
     }
-  }
 }
 
 pub struct TransactionProducersReplyBuilder<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> {
-  fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
-  start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
+    fbb_: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>,
+    start_: ::flatbuffers::WIPOffset<::flatbuffers::TableUnfinishedWIPOffset>,
 }
+
 impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TransactionProducersReplyBuilder<'a, 'b, A> {
-  #[inline]
-  pub fn add_producers(&mut self, producers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<PartitionProducer<'b >>>>) {
-    self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionProducersReply::VT_PRODUCERS, producers);
-  }
-  #[inline]
-  pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionProducersReplyBuilder<'a, 'b, A> {
-    let start = _fbb.start_table();
-    TransactionProducersReplyBuilder {
-      fbb_: _fbb,
-      start_: start,
+    #[inline]
+    pub fn add_producers(&mut self, producers: ::flatbuffers::WIPOffset<::flatbuffers::Vector<'b , ::flatbuffers::ForwardsUOffset<PartitionProducer<'b >>>>) {
+        self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TransactionProducersReply::VT_PRODUCERS, producers);
     }
-  }
-  #[inline]
-  pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionProducersReply<'a>> {
-    let o = self.fbb_.end_table(self.start_);
-    ::flatbuffers::WIPOffset::new(o.value())
-  }
+
+    #[inline]
+    pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TransactionProducersReplyBuilder<'a, 'b, A> {
+        let start = _fbb.start_table();
+        TransactionProducersReplyBuilder {
+            fbb_: _fbb,
+            start_: start,
+        }
+    }
+
+    #[inline]
+    pub fn finish(self) -> ::flatbuffers::WIPOffset<TransactionProducersReply<'a>> {
+        let o = self.fbb_.end_table(self.start_);
+        ::flatbuffers::WIPOffset::new(o.value())
+    }
 }
 
 impl ::core::fmt::Debug for TransactionProducersReply<'_> {
-  fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
-    let mut ds = f.debug_struct("TransactionProducersReply");
-      ds.field("producers", &self.producers());
-      ds.finish()
-  }
+    fn fmt(&self, f: &mut ::core::fmt::Formatter<'_>) -> ::core::fmt::Result {
+        let mut ds = f.debug_struct("TransactionProducersReply");
+        ds.field("producers", &self.producers());
+        ds.finish()
+    }
 }

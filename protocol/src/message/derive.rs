@@ -52,7 +52,7 @@ macro_rules! any_of {
                 match self {
                     $(
                         Self::$variant($name { $( $field: $value, )? .. }) => $mark,
-                        $( Self::$variant($name { $field: _, .. }) => !$mark, )?
+                        $( Self::$variant($name { $field: _value, .. }) => !$mark, )?
                     )*
                 }
             }

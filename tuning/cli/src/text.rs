@@ -35,7 +35,7 @@ pub fn wrap(text: &str, width: usize, first: &str, rest: &str) -> String {
 
 pub fn table(header: &[impl ToString], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     Table::new()
-        .load_preset(presets::NOTHING)
+        .load_style(presets::NOTHING)
         .set_header(header.iter().map(ToString::to_string))
         .add_rows(rows)
         .trim_fmt()

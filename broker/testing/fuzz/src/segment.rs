@@ -163,7 +163,9 @@ fn repair_segment(bytes: &mut [u8]) {
 fn repair_journal_table(rest: &mut [u8]) {
     let rows = u32::from_le_bytes([rest[44], rest[45], rest[46], rest[47]]) as usize;
     let Some(table) = rest.get_mut(..48 + rows * 84) else { return };
-    table[48..].chunks_exact_mut(84).for_each(|row| repair_commit_header(&mut row[20..]));
+    for row in table[48..].as_chunks_mut::<84>().0 {
+        repair_commit_header(&mut row[20..]);
+    }
     let crc = crc32c(&table[8..]);
     table[4..8].copy_from_slice(&crc.to_le_bytes());
 }

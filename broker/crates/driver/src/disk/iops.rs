@@ -78,7 +78,7 @@ impl IopsBudget {
         self.operations.fetch_add(count, Relaxed);
         let cost_ns = count * self.operation_ns.load(Relaxed);
         if cost_ns > 0 {
-            _ = self.used_until.fetch_update(Relaxed, Relaxed, |used_until| {
+            _ = self.used_until.try_update(Relaxed, Relaxed, |used_until| {
                 let start = used_until.max(now.0.saturating_sub(BURST.0));
                 Some((start + cost_ns).min(limit.0).max(start))
             });

@@ -147,7 +147,7 @@ impl LogQueue {
 
     fn push(&self, line: &[u8], bytes_max: usize) {
         let add = |queued: usize| Some(queued + memory_of(line)).filter(|sum| *sum <= bytes_max);
-        match self.counts.queued_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add) {
+        match self.counts.queued_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add) {
             Ok(_) => _ = self.messages.send(Message::Write(line.into())),
             Err(_) => _ = self.counts.dropped_lines.fetch_add(1, Ordering::Relaxed),
         }

@@ -201,8 +201,9 @@ impl TestMachine {
             }
             6 => {
                 let slot = memory.allocate(WRITE_BYTES);
-                for (index, word) in memory.bytes_mut(slot).chunks_exact_mut(8).enumerate() {
-                    word.copy_from_slice(&(index as u64).to_le_bytes());
+                for (index, word) in memory.bytes_mut(slot).as_chunks_mut().0.iter_mut().enumerate()
+                {
+                    *word = (index as u64).to_le_bytes();
                 }
                 // The write owns one reference, and the tour the other.
                 memory.retain(slot);
@@ -219,8 +220,9 @@ impl TestMachine {
             }
             9 => {
                 let slot = tour.slot.expect("read");
-                for (index, word) in memory.bytes(slot)[..WRITE_BYTES].chunks_exact(8).enumerate() {
-                    assert_eq!(word, (index as u64).to_le_bytes());
+                let (words, _) = memory.bytes(slot)[..WRITE_BYTES].as_chunks::<8>();
+                for (index, word) in words.iter().enumerate() {
+                    assert_eq!(*word, (index as u64).to_le_bytes());
                 }
                 // Reading past the end returns fewer bytes than requested.
                 DiskRequest::Read { file: FILE, position: FILE_BYTES - 4096, slot, len: 8192 }

@@ -91,7 +91,7 @@ impl TableHeader {
         put(write, 32, &self.oldest.to_le_bytes());
         put(write, 40, &self.bytes.to_le_bytes());
         put(write, 44, &(rows.len() as u32).to_le_bytes());
-        for (row, bytes) in rows.iter().zip(write[FIXED_BYTES..].chunks_exact_mut(ROW_BYTES)) {
+        for (row, bytes) in rows.iter().zip(write[FIXED_BYTES..].as_chunks_mut().0) {
             row.encode(bytes);
         }
         let crc = table_crc(&write[..FIXED_BYTES], &write[FIXED_BYTES..table_bytes]);
@@ -110,7 +110,7 @@ impl Row {
         (self.header.length - self.start) as usize
     }
 
-    fn encode(&self, bytes: &mut [u8]) {
+    fn encode(&self, bytes: &mut [u8; ROW_BYTES]) {
         put(bytes, 0, &self.lane.0.to_le_bytes());
         put(bytes, 4, &self.crc.to_le_bytes());
         put(bytes, 8, &self.sequence.to_le_bytes());
@@ -118,7 +118,7 @@ impl Row {
         put(bytes, 20, &self.header.encode());
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
+    fn decode(bytes: &[u8; ROW_BYTES]) -> Option<Self> {
         let row = Self {
             lane: LaneId(u32_at(bytes, 0)),
             crc: u32_at(bytes, 4),
@@ -154,7 +154,7 @@ impl Table {
             oldest: u64_at(fixed, 32),
             bytes: u32_at(fixed, 40),
         };
-        let rows: Vec<_> = rows.chunks_exact(ROW_BYTES).map(Row::decode).collect::<Option<_>>()?;
+        let rows: Vec<_> = rows.as_chunks().0.iter().map(Row::decode).collect::<Option<_>>()?;
 
         let fragment_bytes = rows.iter().map(Row::fragment_bytes).sum();
         let is_possible = header.oldest <= header.position

@@ -42,9 +42,9 @@ pub fn decode(body: &[u8]) -> Option<impl Iterator<Item = (PartitionId, Offset)>
     {
         return None;
     }
-    let pair = |pair: &[u8]| (PartitionId(u32_at(pair, 0)), Offset(u64_at(pair, 8)));
+    let pair = |pair: &[u8; PAIR_BYTES]| (PartitionId(u32_at(pair, 0)), Offset(u64_at(pair, 8)));
     let is_possible = |(_, start): (PartitionId, Offset)| start.0 <= POSITION_MAX;
-    let pairs = pairs.chunks_exact(PAIR_BYTES).map(pair);
+    let pairs = pairs.as_chunks().0.iter().map(pair);
     pairs.clone().all(is_possible).then_some(pairs)
 }
 

@@ -147,7 +147,8 @@ async fn follows_unwritten_blocks(disk: &Disk, file: FileId, next: &WriteGroupHe
     while end > WRITE_GROUPS_START {
         let start = end.saturating_sub(SCAN_BYTES).max(WRITE_GROUPS_START);
         let part = read_part(disk, file, start, end - start).await;
-        for (index, block) in part.bytes.chunks_exact(BLOCK_BYTES).enumerate().rev() {
+        let (blocks, _) = part.bytes.as_chunks::<BLOCK_BYTES>();
+        for (index, block) in blocks.iter().enumerate().rev() {
             let position = start + index as u64 * block_bytes;
             let has_header =
                 header_repair::is_damaged_write_group_header(block, next.nonce, position);

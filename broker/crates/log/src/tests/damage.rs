@@ -102,7 +102,7 @@ fn forged_positions_with_valid_checksums_are_rejected_without_panic() {
             match forged {
                 0 => segment.durable_end = Lsn(huge),
                 1 => segment.epoch = Epoch(huge),
-                2 => segment.supersedes = Some(Lsn(huge)).filter(|_| huge < u64::MAX),
+                2 => segment.supersedes = (huge < u64::MAX).then_some(Lsn(huge)),
                 3 => commit.durable_end = Lsn(huge),
                 4 => commit.first_lsn = Lsn(huge - 1),
                 5 => entry.base_offset = Offset(huge - 1),

@@ -180,7 +180,7 @@ fn read_that_has_stopped_behind_a_destroyed_header_is_not_continued_inside_a_val
     let carrier_lsn = rig.log.next_lsn();
     let mut carrier = body(1, 200 << 10);
     let hidden = forged(carrier_lsn.0, 1, 0);
-    for block in carrier[BLOCK_BYTES - BODY_START..].chunks_exact_mut(BLOCK_BYTES) {
+    for block in carrier[BLOCK_BYTES - BODY_START..].as_chunks_mut::<BLOCK_BYTES>().0 {
         block[..hidden.len()].copy_from_slice(&hidden);
     }
     seal_body(&mut carrier);

@@ -67,8 +67,8 @@ impl Content {
                 content.local_starts.extend(listed.map(|(id, listed)| (*id, listed.local_start)));
             }
             (EntryKind::Batch, Ok(batch)) => {
-                let producer = Some(batch.header().producer_id)
-                    .filter(|_| batch.header().flags.is_transactional());
+                let producer =
+                    batch.header().flags.is_transactional().then_some(batch.header().producer_id);
                 content.transaction =
                     producer.map(|producer| (producer, TransactionOutcome::of_marker(body)));
                 for record in batch.records().map_while(Result::ok) {

@@ -42,7 +42,7 @@ pub fn fragments(write: &[u8]) -> Result<Vec<Fragment<'_>>, Violation> {
     let (table, mut rest) = write[..write.len() - table_bytes].split_at(table_bytes);
 
     let mut fragments = Vec::new();
-    for row in table[FIXED_BYTES..].chunks_exact(ROW_BYTES) {
+    for row in table[FIXED_BYTES..].as_chunks::<ROW_BYTES>().0 {
         let header = &row[ROW_HEADER..];
         let (bytes, after) = rest.split_at((u32_at(header, 32) - u32_at(row, 16)) as usize);
         if entries(bytes).map(|(entry, _)| entry.entry_bytes()).sum::<usize>() != bytes.len() {

@@ -281,7 +281,7 @@ impl World {
     }
 
     fn carry_out_all(&mut self, shard: usize, mut effects: Effects) {
-        let list: Vec<Effect> = effects.list.drain(..).collect();
+        let list = std::mem::take(&mut effects.list);
         let pieces: Vec<Piece> = effects.pieces.clone();
         effects.clear();
         self.nodes[shard].effects = effects;

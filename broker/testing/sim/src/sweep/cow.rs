@@ -76,7 +76,7 @@ impl CowImage {
     pub fn to_image(&self) -> Image {
         let whole = |file: &CowFile| {
             let mut bytes = vec![0; file.bytes as usize];
-            for (number, target) in bytes.chunks_exact_mut(BLOCK_BYTES).enumerate() {
+            for (number, target) in bytes.as_chunks_mut::<BLOCK_BYTES>().0.iter_mut().enumerate() {
                 file.block(number as u32, target);
             }
             Arc::new(bytes)
@@ -170,7 +170,7 @@ impl CowDisk {
                     return DiskDone::Failed(DiskError::Io);
                 };
                 let mut bytes = vec![0; len as usize];
-                for (number, target) in blocks.zip(bytes.chunks_exact_mut(BLOCK_BYTES)) {
+                for (number, target) in blocks.zip(bytes.as_chunks_mut::<BLOCK_BYTES>().0) {
                     self.files[index].block(number, target);
                 }
                 memory.deliver_read(slot, &bytes);
@@ -178,10 +178,9 @@ impl CowDisk {
             DiskRequest::Write { file, position, slot, len } => {
                 let index = self.handle(file);
                 let blocks = self.blocks(index, position, len).expect("a write within its file");
-                let sources = memory.bytes(slot)[..len as usize].chunks_exact(BLOCK_BYTES);
+                let (sources, _) = memory.bytes(slot)[..len as usize].as_chunks();
                 for (number, source) in blocks.zip(sources) {
-                    let bytes = Box::new(source.try_into().expect("a whole block"));
-                    self.files[index].blocks.insert(number, bytes);
+                    self.files[index].blocks.insert(number, Box::new(*source));
                 }
                 memory.unpin(slot);
                 memory.release(slot);

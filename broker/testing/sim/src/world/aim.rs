@@ -106,8 +106,9 @@ impl World {
 fn is_continued_by_forgery(header: &WriteGroupHeader, file: &[u8]) -> bool {
     let end = (header.position as usize + header.length as usize).next_multiple_of(BLOCK_BYTES);
     let later = file.get(end..).unwrap_or_default();
-    later
-        .chunks_exact(BLOCK_BYTES)
+    let (blocks, _) = later.as_chunks::<BLOCK_BYTES>();
+    blocks
+        .iter()
         .filter_map(|block| EntryHeader::decode(&block[WRITE_GROUP_HEADER_BYTES..]).ok())
         .any(|entry| is_forged(&entry) && entry.lsn == header.end_lsn())
 }

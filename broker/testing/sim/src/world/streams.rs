@@ -321,8 +321,8 @@ impl World {
 
     /// Resets a connection. Bytes in flight are lost, and both ends are notified as soon as the network allows.
     pub(super) fn reset_stream(&mut self, stream: usize) {
-        for end in 0..2 {
-            self.streams[stream].ways[end].socket.clear();
+        for way in &mut self.streams[stream].ways {
+            way.socket.clear();
         }
         for end in 0..2 {
             self.tell_over(stream, end);

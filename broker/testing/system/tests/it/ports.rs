@@ -1,4 +1,4 @@
-//! A secured cluster on three hosts, with clients on a fourth. Needs root, kcat, Python, Java 17 and Maven.
+//! A secured cluster on three hosts, with clients on a fourth. Needs root, kcat, Python, Java 25 and Maven.
 
 use anyhow::Result;
 

@@ -73,7 +73,7 @@ fn json_that_is_no_record_is_refused_with_its_line() {
 #[test]
 fn file_is_one_record_and_comes_back_exactly() {
     let Some(host) = host_with(&["t"]) else { return };
-    let file: Vec<u8> = (0..=255).chain([b'\n']).collect();
+    let file: Vec<u8> = (0..=255).chain(*b"\n").collect();
     for input in [&file[..], b""] {
         assert!(
             host.feed(&["produce", "t", "--format", "raw"], input).stdout.starts_with("1 record ")

@@ -151,7 +151,7 @@ fn decode_member(fields: &mut Reader<'_>) -> Result<(Arc<str>, Member), DecodeEr
     let id = fields.text()?.into();
     let is_static: bool = fields.get()?;
     let profile = MemberProfile {
-        instance: Some(fields.text()?.into()).filter(|_| is_static),
+        instance: is_static.then_some(fields.text()?.into()),
         client_id: fields.text()?.into(),
         client_host: fields.text()?.into(),
         session_timeout_ms: fields.u32()?,
