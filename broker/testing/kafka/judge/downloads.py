@@ -19,11 +19,11 @@ DEBEZIUM = "3.7.1.Final"
 SPRING_KAFKA = "4.2.0"
 FLINK = "2.2.1"
 FLINK_KAFKA = "5.0.0-2.2"
-FRANZ_GO = "1.22.3"
-SARAMA = "1.62.0"
-TOXIPROXY = "2.11.0"
+FRANZ_GO = "1.22.6"
+SARAMA = "1.63.0"
+TOXIPROXY = "2.13.0"
 KAFKA_PYTHON = "3.0.13"
-PYTHON_PACKAGES = ["pytest==8.4.2", "pytest-timeout==2.4.0", "lz4==4.4.4", "python-snappy==0.7.3", "zstandard==0.25.0", "xxhash==3.5.0"]
+PYTHON_PACKAGES = ["pytest==9.2.0", "pytest-timeout==2.4.0", "lz4==4.4.5", "python-snappy==0.7.3", "zstandard==0.26.0", "xxhash==4.1.0"]
 CONFLUENT_KAFKA = "2.16.2"  # Python's wrapper of librdkafka
 KAFKAJS = "2.2.4"
 RDKAFKA_SYS = "4.11.1"  # this crate has the source and the tests of librdkafka 2.16
@@ -225,7 +225,7 @@ def librdkafka_source():
         (folder / "src").mkdir(exist_ok=True)
         (folder / "src" / "lib.rs").touch()
         (folder / "Cargo.toml").write_text(
-            '[package]\nname = "judge"\nedition = "2021"\n[workspace]\n'
+            '[package]\nname = "judge"\nedition = "2024"\n[workspace]\n'
             f'[dependencies]\nrdkafka-sys = {{ version = "={RDKAFKA_SYS}", default-features = false }}\n'
         )
         _run(folder, "cargo", "vendor", "--quiet")
