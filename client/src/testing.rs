@@ -224,10 +224,11 @@ impl Drop for TestBroker {
 }
 
 fn find_program() -> PathBuf {
-    // Test binaries are in `target/debug/deps`, and Cargo puts programs into the directory above.
-    let built = std::env::current_exe()
-        .ok()
-        .and_then(|test| Some(test.parent()?.with_file_name("corelogd")));
+    // Test binaries are below `target/debug/build`, and Cargo puts programs next to that directory.
+    let test = std::env::current_exe().unwrap_or_default();
+    let build = test.ancestors().find(|directory| directory.ends_with("build"));
+    let built = build.map(|build| build.with_file_name("corelogd"));
+
     let named = std::env::var_os("CORELOGD").map(PathBuf::from);
     named.or(built.filter(|path| path.is_file())).unwrap_or_else(|| "corelogd".into())
 }

@@ -24,7 +24,7 @@ pub struct Broker {
 }
 
 pub fn program(name: &str) -> PathBuf {
-    std::env::current_exe().unwrap().parent().unwrap().with_file_name(name)
+    corelog_testhost::programs_directory().join(name)
 }
 
 /// Prepares brokers 1 to `N`. A single broker runs without a cluster.

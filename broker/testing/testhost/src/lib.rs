@@ -66,6 +66,13 @@ pub fn real_directory() -> Option<TempDir> {
     None
 }
 
+/// The directory with the programs that cargo has built along with this test, such as `target/debug`.
+pub fn programs_directory() -> PathBuf {
+    let test = env::current_exe().expect("the path of the test's program");
+    let build = test.ancestors().find(|directory| directory.ends_with("build"));
+    build.and_then(|build| build.parent()).expect("a test in cargo's `build` directory").to_owned()
+}
+
 /// Returns whether the host allows io_uring. If not, calls [`skip`].
 #[track_caller]
 pub fn has_io_uring() -> bool {

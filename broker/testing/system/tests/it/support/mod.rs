@@ -15,9 +15,8 @@ use corelog_rig::conditions::{self, Watch};
 
 /// Path of `corelogd`, `corelog`, `corelog-bench` or `examples/bank`: in `CORELOG_PROGRAMS`, or else in the build of this test.
 pub fn program(name: &str) -> PathBuf {
-    // Cargo puts test binaries in the `deps` folder of the build.
-    let own_build = || env::current_exe().unwrap().ancestors().nth(2).unwrap().to_owned();
-    let folder = env::var_os("CORELOG_PROGRAMS").map_or_else(own_build, PathBuf::from);
+    let folder = env::var_os("CORELOG_PROGRAMS");
+    let folder = folder.map_or_else(corelog_testhost::programs_directory, PathBuf::from);
 
     // Cargo runs a test in its package's folder, but relative paths are relative to the repository root.
     let path = repository().join(folder).join(name);
