@@ -13,9 +13,23 @@ use serde_json::Value;
 use crate::support::{bench, succeeds};
 
 /// Each chart and its workloads, in order.
-const CHARTS: [(&str, [&str; 5]); 2] = [
-    ("chart.svg", ["rate-1000", "rate-4000", "rate-16000", "throughput", "cold-backlog"]),
-    ("further.svg", ["latency", "replicated", "partitions", "fan-out", "wide-following"]),
+const CHARTS: [(&str, &[&str]); 2] = [
+    (
+        "chart.svg",
+        &[
+            "rate-1000",
+            "rate-4000",
+            "rate-16000",
+            "iops-limit",
+            "slow-disk",
+            "throughput",
+            "cold-backlog",
+        ],
+    ),
+    (
+        "further.svg",
+        &["latency", "replicated", "twelve-lanes", "partitions", "fan-out", "wide-following"],
+    ),
 ];
 
 fn repository() -> PathBuf {
@@ -116,7 +130,8 @@ fn charts_are_drawn_from_the_stored_results() {
     let folder = tempfile::tempdir().unwrap();
     for (chart, loads) in CHARTS {
         let drawn = folder.path().join(chart);
-        succeeds(bench(&["chart", "--out"]).arg(&drawn).args(loads.map(stored_folder)));
+        let results = loads.iter().copied().map(stored_folder);
+        succeeds(bench(&["chart", "--out"]).arg(&drawn).args(results));
         assert!(
             read(drawn) == read(Path::new("bench/results/beside-kafka").join(chart)),
             "draw {chart} again with `corelog-bench chart`"
@@ -142,7 +157,8 @@ fn stored_results_are_those_of_the_loads_that_the_command_runs() {
         for table in ["schedule", "records", "topics", "readers", "broker"] {
             for (key, value) in scenario[table].as_object().into_iter().flatten() {
                 let used = &measured[table][key];
-                assert!(used.as_f64() == value.as_f64(), "{load}: {key} is {value}, was {used}");
+                let is_same = used == value || used.is_number() && used.as_f64() == value.as_f64();
+                assert!(is_same, "{load}: {key} is {value}, was {used}");
             }
         }
         assert_eq!(measured["title"], scenario["title"]);
@@ -200,8 +216,15 @@ fn measurements() -> Vec<String> {
         ["Corelog, native port", "Redis Streams", "Kafka, flushing", "Kafka, as configured"];
     let p50 = |load, side| stored_median(load, side, "p50_ns") / 1e6;
     let p99 = |load, side| stored_median(load, side, "p99_ns") / 1e6;
-    let backlog = |side| stored_median("cold-backlog", side, "backlog_per_second");
+    let read_amplification = |side| stored_median("cold-backlog", side, "disk_read_per_byte");
     let scenario = &stored("rate-1000")["scenario"];
+
+    // The last point of a round's curve is its maximum. Corelog's two ports are the first two sides.
+    let slow_disk = stored("slow-disk");
+    let ports = &slow_disk["sides"].as_array().unwrap()[..2];
+    let rounds = ports.iter().flat_map(|side| side["rounds"].as_array().unwrap());
+    let maxima = rounds.map(|round| round["curve"].as_array().unwrap().last().unwrap());
+    let handover_ns = maxima.map(|point| point[1].as_u64().unwrap()).max().unwrap();
 
     let report = read("bench/results/failover/report.html");
     let pause = Regex::new(r"records waited up to ([\d.]+) ms").unwrap();
@@ -211,26 +234,40 @@ fn measurements() -> Vec<String> {
 
     vec![
         format!(
-            "at 1,000 records/s, the median acknowledgment takes **{:.2} ms with fsync**. \
-             Kafka takes {:.2} ms without fsync, and {:.0} ms with it",
-            p50("rate-1000", native),
-            p50("rate-1000", kafka),
-            p50("rate-1000", kafka_fsync),
+            "three brokers at 1,000 records/s, the median acknowledgment takes **{:.2} ms with fsync**. \
+             Kafka takes {:.2} ms without fsync, and {:.1} ms with it",
+            p50("replicated", native),
+            p50("replicated", kafka),
+            p50("replicated", kafka_fsync),
+        ),
+        format!(
+            "slows down to {} IOPS, Corelog's median stays at {:.2} ms, \
+             while that of Kafka with fsync rises to {:.1} s",
+            slow_disk["scenario"]["faults"][0]["write_iops"],
+            p50("slow-disk", native),
+            p50("slow-disk", kafka_fsync) / 1e3,
         ),
         format!("one broker and {} partitions", scenario["topics"]["partitions"]),
         format!("pause for about {:.2} s", median(pauses_ms) / 1e3),
-        format!("{:.1} times as fast", backlog(kafka) / backlog(native)),
         format!(
-            "At 16,000 records/s, Redis with fsync has a p99 of {:.1} ms, and Corelog {:.0} ms",
+            "At 16,000 records/s, Redis with fsync has a p99 of {:.1} ms, \
+             Kafka without fsync {:.1} ms, and Corelog {:.0} ms",
             p99("rate-16000", redis),
+            p99("rate-16000", kafka),
             p99("rate-16000", native),
         ),
         format!(
-            "The median is {:.2} ms, compared with {:.2} ms for Kafka without fsync, and {:.2} ms with it",
+            "the median is {:.2} ms, compared with {:.2} ms for Kafka without fsync, and {:.2} ms with it",
             p50("latency", native),
             p50("latency", kafka),
             p50("latency", kafka_fsync),
         ),
+        format!(
+            "reads {:.2} bytes for each byte of a cold backlog, where Kafka reads {:.2}",
+            read_amplification(native),
+            read_amplification(kafka),
+        ),
+        format!("for up to {:.1} s in our runs", handover_ns as f64 / 1e9),
     ]
 }
 
