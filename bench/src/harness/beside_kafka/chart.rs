@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn bar_that_would_dwarf_the_others_is_cut_off_and_keeps_its_value() {
+    fn bar_over_100_times_the_shortest_is_truncated_and_still_shows_its_value() {
         let picture = |last_rate: f64| {
             let mut report = report(0);
             report.scenario.records.bytes = 1;
