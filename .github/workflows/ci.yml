@@ -29,15 +29,18 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-node@v5
         with:
-          node-version: 20
-      # For helm and mdBook.
+          node-version: 26
+      # For helm, mdBook, and a newer Python than Debian's.
       - uses: mamba-org/setup-micromamba@v2
+        with:
+          environment-name: ci
+          create-args: python=3.15 pip
       - name: Prepare
         run: |
           chmod 1777 /tmp
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-      - run: .ci/run
+      - run: micromamba run --name ci .ci/run
 
   packages:
     runs-on: ubuntu-24.04
