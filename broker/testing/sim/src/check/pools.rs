@@ -3,19 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use corelog_controller::State;
+use corelog_controller::{State, Topic};
 use corelog_protocol::ids::LaneId;
 use corelog_shard::Shard;
 
 use crate::trace::{Checked, Violation};
 
-/// A dead-letter topic may follow a pool's topic into its lane.
+/// Checks the topics that no operator has moved. A dead-letter topic may follow a queue into a pool's lane.
 pub fn check_partitions(state: &State) -> Checked {
     for topic in state.topics().values().filter(|topic| topic.other_lanes.is_empty()) {
         for lane in topic.assignments.iter().filter_map(|assignment| state.lane(assignment.lane)) {
-            let mut pooled = state.topics().values().filter(|other| other.configs.pool().is_some());
-            let is_exempt = topic.name.ends_with(".dead")
-                && pooled.any(|other| other.partition_in(lane.id).is_some());
+            let is_exempt = is_dead_letter_topic(topic) && may_have_dead_letters(state, lane.id);
             if lane.class.purpose.made_for() != topic.configs.pool() && !is_exempt {
                 let text = format!(
                     "topic {} with the pool {:?} is in {lane:?}",
@@ -27,6 +25,20 @@ pub fn check_partitions(state: &State) -> Checked {
         }
     }
     Ok(())
+}
+
+fn is_dead_letter_topic(topic: &Topic) -> bool {
+    topic.name.ends_with(".dead")
+}
+
+/// True if another topic has or had a partition in this lane. Former lanes count, because the dead letters of a queue
+/// stay behind when its partition moves.
+fn may_have_dead_letters(state: &State, lane: LaneId) -> bool {
+    let mut sources = state.topics().values().filter(|topic| !is_dead_letter_topic(topic));
+    sources.any(|topic| {
+        topic.partition_in(lane).is_some()
+            || topic.other_lanes.iter().any(|&(_, other)| other == lane)
+    })
 }
 
 /// Compares one process's open logs with its settings, without using the broker's own shard assignment logic.
