@@ -9,6 +9,9 @@ from ..trial import needs
 
 
 def run_tests(trial, cluster, only):
+    if trial.options.brokers > 1 or trial.options.nodes == "shards":
+        trial.results.read_known("kafka-python-nodes")
+
     source = downloads.kafka_python()
     env = {
         "PYTHONPATH": f"{source}:{source}/packages",
