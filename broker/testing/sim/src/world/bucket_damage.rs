@@ -1,12 +1,14 @@
 //! Permanent damage in the bucket: objects vanish, shrink or rot, and the store loses its latest writes.
 //!
 //! No checker tolerates a lost record, so when the faults end, the operator puts back the packs that contain evicted
-//! records. That is only possible until a verification has declared the bucket intact.
+//! records. That is only possible until a verification has declared the bucket intact. The operator also deletes a
+//! stale claim that has taken the place of a lost one.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_base::io::bucket::BucketRequest;
+use corelog_remote_log::claim::Claim;
 
 use super::World;
 use crate::check::entries::entry_positions;
@@ -19,6 +21,7 @@ const FAULTS_MAX: u32 = 6;
 const RECENT_MAX: u64 = 6;
 const KINDS: [&str; 9] =
     [".root", ".root", ".catalog", ".catalog", ".pack", ".pack", ".state", "points/", "claims/"];
+const FIRST_CLAIM: &str = "claims/00000001";
 
 #[derive(Debug, Default)]
 pub(super) struct BucketDamage {
@@ -29,6 +32,7 @@ pub(super) struct BucketDamage {
     /// The metadata version at the last fault. Cleared once a later verification has passed.
     unverified: Option<u64>,
     count: u32,
+    has_hit_first_claim: bool,
 }
 
 impl BucketDamage {
@@ -42,6 +46,7 @@ impl World {
     pub(super) fn damage_bucket(&mut self, request: &BucketRequest) {
         let Some(period) = self.plan.bucket.and_then(|plan| plan.damage_period) else { return };
         self.end_bucket_damage();
+        self.delete_stale_claim();
 
         let damage = &mut self.store.damage;
         match request {
@@ -127,6 +132,7 @@ impl World {
         if let Some(old) = store.objects.content(name).filter(|_| name.ends_with(".pack")) {
             store.damage.old_versions.entry(name.into()).or_insert(old);
         }
+        store.damage.has_hit_first_claim |= name == FIRST_CLAIM;
         store.damage.unverified = Some(self.checks.commits.expired.state().version());
         store.objects.tamper(name, content);
     }
@@ -155,6 +161,22 @@ impl World {
                 self.counts.one("packs put back");
                 self.store.objects.tamper(&name, Some(content));
             }
+        }
+    }
+
+    /// A request of a failed first attachment can arrive after the real claim was lost, and store a claim with another
+    /// founder. The cluster must treat that claim as another cluster's, so it needs the operator.
+    fn delete_stale_claim(&mut self) {
+        if !self.ending.has_begun() || !self.store.damage.has_hit_first_claim {
+            return;
+        }
+        let Some(record) = self.checks.commits.expired.state().bucket() else { return };
+        let Some(content) = self.store.objects.content(FIRST_CLAIM) else { return };
+
+        let is_stale = |claim: Claim| record.generation > 0 && claim.founder != record.founder;
+        if Claim::decode(1, &content).is_ok_and(is_stale) {
+            self.counts.one("stale claims deleted");
+            self.store.objects.tamper(FIRST_CLAIM, None);
         }
     }
 }

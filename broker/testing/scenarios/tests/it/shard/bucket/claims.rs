@@ -1,5 +1,8 @@
 //! Attaching a bucket. Only one cluster may write to it.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use corelog_base::io::bucket::{BucketError, BucketErrorKind, BucketRequest};
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
@@ -149,4 +152,41 @@ fn take_over_claims_the_bucket_again_before_the_cluster_has_noticed_that_it_is_e
 
     scene.attach(&BucketOperate { takes_over: true, ..attachment() }).unwrap();
     assert_eq!(scene.bucket().names("claims/"), ["claims/00000002".into()]);
+}
+
+/// The store executes a request of a failed first attachment late, just after it has lost the claim of the second one.
+/// That claim looks like one of an unrelated cluster with the same id, so only an operator may remove it.
+#[test]
+fn late_claim_of_a_failed_attachment_stops_the_uploads_until_it_is_deleted() {
+    let mut scene = Scene::new();
+    let partition = scene.partitions[1];
+    scene.produce(partition, "the first record");
+
+    let timed_out = Rc::new(RefCell::new(None));
+    let late = Rc::clone(&timed_out);
+    scene.set_bucket_fault(move |request| match request {
+        BucketRequest::Create { name, .. } if name.starts_with("claims/") => {
+            timed_out.replace(Some(request.clone()));
+            Some(unavailable(request))
+        }
+        _ => None,
+    });
+    scene.attach(&attachment()).unwrap_err();
+    scene.set_bucket_fault(|_| None);
+    scene.attach(&attachment()).unwrap();
+    scene.evict(partition);
+    assert!(!scene.is_in_a_segment("the first record"));
+
+    scene.lose_all("claims/");
+    scene.bucket().execute(&late.take().unwrap(), Wall(0)).unwrap();
+    scene.operate(BucketAction::Checkpoint);
+    scene.until_record(|record| !record.is_in_use());
+    assert_eq!(scene.values(partition), ["the first record"]);
+
+    let take_over = BucketOperate { takes_over: true, ..attachment() };
+    assert!(scene.attach(&take_over).unwrap_err().contains("records of another cluster"));
+    scene.lose_all("claims/");
+    scene.attach(&take_over).unwrap();
+    assert!(scene.verify().may_evict());
+    assert_eq!(scene.drill().values(partition), ["the first record"]);
 }
