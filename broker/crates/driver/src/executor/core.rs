@@ -113,7 +113,7 @@ impl Lifecycle {
 
 impl Core {
     pub fn new(
-        machine: Box<dyn Machine>,
+        mut machine: Box<dyn Machine>,
         disks: Disks,
         mailbox: Mailbox,
         gate: Option<GateHandle>,
@@ -121,6 +121,10 @@ impl Core {
         audit: Arc<AuditLog>,
     ) -> Rc<Self> {
         let mut memory = DmaMemory::new();
+        if let Some(config) = machine.as_shard().map(|shard| shard.config()) {
+            memory.set_process_budget(config.memory_bytes.saturating_mul(config.shards.into()));
+        }
+
         let receive = memory.allocate(RECEIVE_BYTES);
         Rc::new(Self {
             inner: RefCell::new(Inner {

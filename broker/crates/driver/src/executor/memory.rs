@@ -10,12 +10,16 @@ use corelog_base::io::memory::{LentRange, Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
+use super::heap::HeapTrimmer;
+
 /// The limit on idle bytes across all size classes. The memory budget does not count idle bytes, so they must stay
 /// small relative to the budget.
 const IDLE_BYTES_MAX: usize = 24 << 20;
 /// One call to [`DmaMemory::free_unused`] frees up to this many bytes from each class, or a single block if the block
 /// is larger. This limit keeps the call short.
 const FREED_BYTES_MAX: usize = 1 << 20;
+/// A new block of at least this size is unlikely to fit into a hole in the heap, so it makes the process grow.
+const LARGE_BLOCK_BYTES: usize = 4 << 20;
 
 /// The memory of a slot.
 enum Contents {
@@ -64,6 +68,7 @@ struct IdleBlocks {
     classes: Vec<FreeList>,
     /// The total size of the idle blocks in all classes.
     bytes: usize,
+    heap: HeapTrimmer,
 }
 
 /// The idle blocks of one size, as a stack.
@@ -101,7 +106,12 @@ impl IdleBlocks {
             self.classes.resize_with(class + 1, FreeList::default);
         }
 
-        let Some(block) = self.classes[class].pop() else { return Buffer::new(bytes) };
+        let Some(block) = self.classes[class].pop() else {
+            if bytes >= LARGE_BLOCK_BYTES {
+                self.heap.trim_if_needed();
+            }
+            return Buffer::new(bytes);
+        };
         self.bytes -= block.len();
         block
     }
@@ -158,6 +168,12 @@ impl DmaMemory {
             idle: IdleBlocks::default(),
             used_bytes: 0,
         }
+    }
+
+    /// Sets the sum of all shards' budgets. If the process is larger, the pool trims the heap before it allocates a
+    /// large block.
+    pub fn set_process_budget(&mut self, bytes: usize) {
+        self.idle.heap = HeapTrimmer::new(bytes);
     }
 
     /// Frees some of the blocks that have been idle since the last call. Otherwise each class would keep the blocks
@@ -443,6 +459,31 @@ mod tests {
             let kept = sizes.map(|bytes| memory.idle.classes[class_of(bytes)].bytes());
             assert!(kept.iter().sum::<usize>() <= IDLE_BYTES_MAX, "{kept:?}");
             assert!(kept.iter().all(|&bytes| bytes >= IDLE_BYTES_MAX / 4), "{kept:?}");
+        });
+    }
+
+    #[test]
+    #[cfg(target_env = "gnu")]
+    fn large_block_beyond_the_budget_returns_the_holes_in_the_heap_to_the_kernel() {
+        let is_resident = |page: &&usize| {
+            let mut state = 0;
+            // SAFETY: the call does not access the page, and writes one byte for it.
+            unsafe { libc::mincore(**page as *mut _, 1, &raw mut state) == 0 && state & 1 == 1 }
+        };
+        on_both_executors(async || {
+            let mut memory = DmaMemory::new();
+            memory.set_process_budget(1 << 20);
+
+            // Every eighth allocation stays alive, so that `free` cannot shrink the heap.
+            let mut burst: Vec<Vec<u8>> = (0..512).map(|_| vec![1; 96 << 10]).collect();
+            let _alive: Vec<Vec<u8>> = burst.iter_mut().step_by(8).map(std::mem::take).collect();
+            let freed = burst.into_iter().filter(|bytes| !bytes.is_empty());
+            let pages: Vec<usize> =
+                freed.map(|bytes| bytes.as_ptr().addr().next_multiple_of(64 << 10)).collect();
+
+            let slot = memory.allocate(LARGE_BLOCK_BYTES);
+            assert!(pages.iter().filter(is_resident).count() < pages.len() / 2);
+            memory.release(slot);
         });
     }
 

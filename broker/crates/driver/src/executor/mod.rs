@@ -10,6 +10,7 @@ pub(crate) mod core;
 pub(crate) mod core_sampler;
 pub(crate) mod counters;
 mod event_loop;
+mod heap;
 pub mod helper;
 pub(crate) mod io_backend;
 pub(crate) mod machine;

@@ -1,0 +1,85 @@
+//! Returns freed heap memory to the kernel when the process is about to outgrow its memory budget.
+//!
+//! After a burst of small allocations, glibc keeps the freed pages resident, because a few long-lived allocations lie
+//! between them. A large buffer does not fit into these holes and gets new pages, so the process would need the memory
+//! of the burst and that of the buffers at the same time.
+
+/// Decides when to trim the heap. A trim locks each malloc arena for up to milliseconds, so a process that stays within
+/// its budget never trims.
+pub struct HeapTrimmer {
+    /// The sum of all shards' budgets.
+    budget_bytes: usize,
+    /// The resident size of the process above which the next trim happens.
+    threshold_bytes: usize,
+}
+
+impl HeapTrimmer {
+    pub fn new(budget_bytes: usize) -> Self {
+        Self { budget_bytes, threshold_bytes: budget_bytes }
+    }
+
+    /// Trims the heap if the process is too large. Costs a few microseconds otherwise.
+    pub fn trim_if_needed(&mut self) {
+        self.check(resident_bytes, trim);
+    }
+
+    fn check(&mut self, resident_bytes: impl Fn() -> usize, trim: impl FnOnce()) {
+        if resident_bytes() <= self.threshold_bytes {
+            return;
+        }
+        trim();
+
+        // Indexes and producer tables are outside the budget, so the process may still exceed it. Another trim is then
+        // useless until the process has grown again.
+        self.threshold_bytes = self.budget_bytes.max(resident_bytes() + self.budget_bytes / 16);
+    }
+}
+
+impl Default for HeapTrimmer {
+    /// Never trims.
+    fn default() -> Self {
+        Self::new(usize::MAX)
+    }
+}
+
+/// Returns 0 if `/proc` cannot be read.
+fn resident_bytes() -> usize {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let field = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    let kib = field.and_then(|field| field.trim_end_matches("kB").trim().parse::<usize>().ok());
+    kib.unwrap_or(0) << 10
+}
+
+fn trim() {
+    // SAFETY: the function is thread-safe, and affects only memory that has been freed.
+    #[cfg(target_env = "gnu")]
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn heap_is_trimmed_above_the_budget_and_again_only_after_growth() {
+        let mut trimmer = HeapTrimmer::new(1_600);
+        let mut trims = |before: usize, after: usize| {
+            let has_trimmed = Cell::new(false);
+            let resident = || if has_trimmed.get() { after } else { before };
+            trimmer.check(resident, || has_trimmed.set(true));
+            has_trimmed.get()
+        };
+
+        assert!(!trims(1_600, 0));
+        assert!(trims(1_601, 500));
+        assert!(!trims(1_600, 0));
+        assert!(trims(2_500, 2_000));
+        assert!(!trims(2_100, 0));
+        assert!(trims(2_101, 500));
+        assert!(trims(1_601, 500));
+    }
+}
