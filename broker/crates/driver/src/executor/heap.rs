@@ -1,13 +1,15 @@
 //! Returns freed heap memory to the kernel when the process is about to outgrow its memory budget.
 //!
 //! After a burst of small allocations, glibc keeps the freed pages resident, because a few long-lived allocations lie
-//! between them. A large buffer does not fit into these holes and gets new pages, so the process would need the memory
-//! of the burst and that of the buffers at the same time.
+//! between them. A large buffer does not fit into these holes and gets new pages, so the process would hold the freed
+//! pages and the new buffers at the same time.
 
-/// Decides when to trim the heap. A trim locks each malloc arena for up to milliseconds, so a process that stays within
-/// its budget never trims.
+use std::time::Instant;
+
+/// Decides when to trim the heap. A trim locks each malloc arena in turn, which can take milliseconds, so we trim only
+/// above the budget. A process that also contains other brokers or an application gets there sooner.
 pub struct HeapTrimmer {
-    /// The sum of all shards' budgets.
+    /// The sum of the budgets of this broker's shards.
     budget_bytes: usize,
     /// The resident size of the process above which the next trim happens.
     threshold_bytes: usize,
@@ -20,18 +22,28 @@ impl HeapTrimmer {
 
     /// Trims the heap if the process is too large. Costs a few microseconds otherwise.
     pub fn trim_if_needed(&mut self) {
-        self.check(resident_bytes, trim);
+        self.trim_if_needed_with(resident_bytes, trim);
     }
 
-    fn check(&mut self, resident_bytes: impl Fn() -> usize, trim: impl FnOnce()) {
-        if resident_bytes() <= self.threshold_bytes {
+    fn trim_if_needed_with(&mut self, resident_bytes: impl Fn() -> usize, trim: impl FnOnce()) {
+        let bytes_before = resident_bytes();
+        if bytes_before <= self.threshold_bytes {
             return;
         }
+
+        let started = Instant::now();
         trim();
+        let (took, bytes_after) = (started.elapsed(), resident_bytes());
+        tracing::info!(
+            bytes_before,
+            bytes_after,
+            ?took,
+            "trimmed the heap, because the process exceeded the memory budget"
+        );
 
         // Indexes and producer tables are outside the budget, so the process may still exceed it. Another trim is then
         // useless until the process has grown again.
-        self.threshold_bytes = self.budget_bytes.max(resident_bytes() + self.budget_bytes / 16);
+        self.threshold_bytes = self.budget_bytes.max(bytes_after + self.budget_bytes / 16);
     }
 }
 
@@ -70,7 +82,7 @@ mod tests {
         let mut trims = |before: usize, after: usize| {
             let has_trimmed = Cell::new(false);
             let resident = || if has_trimmed.get() { after } else { before };
-            trimmer.check(resident, || has_trimmed.set(true));
+            trimmer.trim_if_needed_with(resident, || has_trimmed.set(true));
             has_trimmed.get()
         };
 

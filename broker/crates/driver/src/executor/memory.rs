@@ -464,7 +464,7 @@ mod tests {
 
     #[test]
     #[cfg(target_env = "gnu")]
-    fn large_block_beyond_the_budget_returns_the_holes_in_the_heap_to_the_kernel() {
+    fn large_allocation_above_the_budget_trims_the_heap() {
         let is_resident = |page: &&usize| {
             let mut state = 0;
             // SAFETY: the call does not access the page, and writes one byte for it.
@@ -475,7 +475,8 @@ mod tests {
             memory.set_process_budget(1 << 20);
 
             // Every eighth allocation stays alive, so that `free` cannot shrink the heap.
-            let mut burst: Vec<Vec<u8>> = (0..512).map(|_| vec![1; 96 << 10]).collect();
+            let mut burst: Vec<Vec<u8>> =
+                (0..512).map(|_| std::hint::black_box(vec![1; 96 << 10])).collect();
             let _alive: Vec<Vec<u8>> = burst.iter_mut().step_by(8).map(std::mem::take).collect();
             let freed = burst.into_iter().filter(|bytes| !bytes.is_empty());
             let pages: Vec<usize> =
