@@ -1,5 +1,5 @@
-//! I32: a lane that was created for a pool has only that pool's topics and what an operator has moved there, a pool's shard runs only that pool's lanes, and
-//! no lane is open on two shards of a broker.
+//! I32: a lane that was created for a pool has only that pool's topics, what an operator has moved there, and their
+//! dead letters. A pool's shard runs only that pool's lanes, and no lane is open on two shards of a broker.
 
 use std::collections::BTreeSet;
 
@@ -31,8 +31,8 @@ fn is_dead_letter_topic(topic: &Topic) -> bool {
     topic.name.ends_with(".dead")
 }
 
-/// True if another topic has or had a partition in this lane. Former lanes count, because the dead letters of a queue
-/// stay behind when its partition moves.
+/// True if a topic other than a dead-letter topic has or had a partition in this lane, or is moving one there. Former
+/// lanes count, because the dead letters of a queue stay behind when its partition moves.
 fn may_have_dead_letters(state: &State, lane: LaneId) -> bool {
     let mut sources = state.topics().values().filter(|topic| !is_dead_letter_topic(topic));
     sources.any(|topic| {

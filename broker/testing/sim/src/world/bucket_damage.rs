@@ -32,7 +32,7 @@ pub(super) struct BucketDamage {
     /// The metadata version at the last fault. Cleared once a later verification has passed.
     unverified: Option<u64>,
     count: u32,
-    has_hit_first_claim: bool,
+    was_first_claim_damaged: bool,
 }
 
 impl BucketDamage {
@@ -132,7 +132,7 @@ impl World {
         if let Some(old) = store.objects.content(name).filter(|_| name.ends_with(".pack")) {
             store.damage.old_versions.entry(name.into()).or_insert(old);
         }
-        store.damage.has_hit_first_claim |= name == FIRST_CLAIM;
+        store.damage.was_first_claim_damaged |= name == FIRST_CLAIM;
         store.damage.unverified = Some(self.checks.commits.expired.state().version());
         store.objects.tamper(name, content);
     }
@@ -167,7 +167,7 @@ impl World {
     /// A request of a failed first attachment can arrive after the real claim was lost, and store a claim with another
     /// founder. The cluster must treat that claim as another cluster's, so it needs the operator.
     fn delete_stale_claim(&mut self) {
-        if !self.ending.has_begun() || !self.store.damage.has_hit_first_claim {
+        if !self.ending.has_begun() || !self.store.damage.was_first_claim_damaged {
             return;
         }
         let Some(record) = self.checks.commits.expired.state().bucket() else { return };

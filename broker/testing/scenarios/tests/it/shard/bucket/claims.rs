@@ -154,8 +154,8 @@ fn take_over_claims_the_bucket_again_before_the_cluster_has_noticed_that_it_is_e
     assert_eq!(scene.bucket().names("claims/"), ["claims/00000002".into()]);
 }
 
-/// The store executes a request of a failed first attachment late, just after it has lost the claim of the second one.
-/// That claim looks like one of an unrelated cluster with the same id, so only an operator may remove it.
+/// A delayed request from a failed attachment recreates the claim after the store has lost the real one. The cluster
+/// cannot tell this claim from that of an unrelated cluster with the same id, so an operator must delete it.
 #[test]
 fn late_claim_of_a_failed_attachment_stops_the_uploads_until_it_is_deleted() {
     let mut scene = Scene::new();
