@@ -47,12 +47,14 @@ const CYCLE: [Disturbance; 10] = [
 ];
 
 /// Only complete segments are evicted from the disks. The budget is small, since a cache that is still filling looks
-/// like a leak.
-const SETTINGS: [(&str, &str); 4] = [
+/// like a leak. So do the holes that freed buffers leave in glibc's heap, which keep growing for minutes. With a low
+/// mmap threshold, glibc returns these buffers to the kernel, and the resident size follows the live memory.
+const SETTINGS: [(&str, &str); 5] = [
     ("CORELOG_ADMIN_LISTEN", "off"),
     ("CORELOG_SHARDS", "1"),
     ("CORELOG_LOG_SEGMENT_BYTES", "1MiB"),
     ("CORELOG_MEMORY_SHARD_BYTES", "64MiB"),
+    ("MALLOC_MMAP_THRESHOLD_", "65536"),
 ];
 
 /// Readers of a topic that is written once, at the start.
