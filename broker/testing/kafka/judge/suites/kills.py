@@ -65,7 +65,7 @@ class Workload:
 
     def kill_in_turn(self, victims, chance):
         """Kills and replaces a random "broker" or "consumer" for each of `victims`."""
-        faults = Faults(self._cluster, chance, [], PARTITIONS, self.wait_for_progress)
+        faults = Faults(self._cluster, chance, kept_topics=[], renewed_topics=[], partitions=PARTITIONS, await_progress=self.wait_for_progress)
         self.wait_for_progress()
         for victim in victims:
             time.sleep(chance.uniform(0, 0.5))
