@@ -141,6 +141,8 @@ import_image() {
         cp --remove-destination "$program" $root/bin
         ldd "$program" | grep --only-matching '/[^ ]*' | xargs cp --parents --dereference --target-directory $root
     done
+    # The loader needs its cache to find libraries outside the default folders, such as those of a newer GCC.
+    cp /etc/ld.so.cache $root/etc
 
     tar --create --file image/layer.tar --directory $root .
     local digest
