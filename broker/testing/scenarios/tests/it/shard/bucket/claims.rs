@@ -157,7 +157,7 @@ fn take_over_claims_the_bucket_again_before_the_cluster_has_noticed_that_it_is_e
 /// A delayed request from a failed attachment recreates the claim after the store has lost the real one. The cluster
 /// cannot tell this claim from that of an unrelated cluster with the same id, so an operator must delete it.
 #[test]
-fn late_claim_of_a_failed_attachment_stops_the_uploads_until_it_is_deleted() {
+fn stale_bucket_claim_blocks_uploads_until_an_operator_deletes_it() {
     let mut scene = Scene::new();
     let partition = scene.partitions[1];
     scene.produce(partition, "the first record");
