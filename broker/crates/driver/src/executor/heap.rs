@@ -4,53 +4,57 @@
 //! between them. A large buffer does not fit into these holes and gets new pages, so the process would hold the freed
 //! pages and the new buffers at the same time.
 
+use std::sync::Mutex;
 use std::time::Instant;
 
-/// Decides when to trim the heap. A trim locks each malloc arena in turn, which can take milliseconds, so we trim only
-/// above the budget. A process that also contains other brokers or an application gets there sooner.
-pub struct HeapTrimmer {
-    /// The sum of the budgets of this broker's shards.
-    budget_bytes: usize,
-    /// The resident size of the process above which the next trim happens.
-    threshold_bytes: usize,
+/// All shards share one heap, so they share one trimmer. Otherwise each of them would trim for the same growth.
+static TRIMMER: Mutex<HeapTrimmer> = Mutex::new(HeapTrimmer::new());
+
+/// Trims the heap if the process is larger than `budget_bytes`, the sum of the budgets of this broker's shards.
+///
+/// A trim locks each malloc arena in turn, which can take milliseconds, so we trim only above the budget. A process
+/// that also contains other brokers or an application gets there sooner.
+pub fn trim_if_needed(budget_bytes: usize) {
+    // A shard that holds the lock is making the same check, so there is no need to wait for it.
+    if let Ok(mut trimmer) = TRIMMER.try_lock() {
+        trimmer.trim_if_needed(budget_bytes, resident_bytes, trim);
+    }
+}
+
+struct HeapTrimmer {
+    /// The resident size of the process after the last trim, or 0 before the first.
+    bytes_after_trim: usize,
 }
 
 impl HeapTrimmer {
-    pub fn new(budget_bytes: usize) -> Self {
-        Self { budget_bytes, threshold_bytes: budget_bytes }
+    const fn new() -> Self {
+        Self { bytes_after_trim: 0 }
     }
 
-    /// Trims the heap if the process is too large. Costs a few microseconds otherwise.
-    pub fn trim_if_needed(&mut self) {
-        self.trim_if_needed_with(resident_bytes, trim);
-    }
-
-    fn trim_if_needed_with(&mut self, resident_bytes: impl Fn() -> usize, trim: impl FnOnce()) {
+    fn trim_if_needed(
+        &mut self,
+        budget_bytes: usize,
+        resident_bytes: impl Fn() -> usize,
+        trim: impl FnOnce(),
+    ) {
+        // Indexes and producer tables are outside the budget, so the process may exceed it even after a trim. Another
+        // trim is then useless until the process has grown again.
+        let threshold_bytes = budget_bytes.max(self.bytes_after_trim + budget_bytes / 16);
         let bytes_before = resident_bytes();
-        if bytes_before <= self.threshold_bytes {
+        if bytes_before <= threshold_bytes {
             return;
         }
 
         let started = Instant::now();
         trim();
         let (took, bytes_after) = (started.elapsed(), resident_bytes());
+        self.bytes_after_trim = bytes_after;
         tracing::info!(
             bytes_before,
             bytes_after,
             ?took,
             "trimmed the heap, because the process exceeded the memory budget"
         );
-
-        // Indexes and producer tables are outside the budget, so the process may still exceed it. Another trim is then
-        // useless until the process has grown again.
-        self.threshold_bytes = self.budget_bytes.max(bytes_after + self.budget_bytes / 16);
-    }
-}
-
-impl Default for HeapTrimmer {
-    /// Never trims.
-    fn default() -> Self {
-        Self::new(usize::MAX)
     }
 }
 
@@ -78,11 +82,11 @@ mod tests {
 
     #[test]
     fn heap_is_trimmed_above_the_budget_and_again_only_after_growth() {
-        let mut trimmer = HeapTrimmer::new(1_600);
+        let mut trimmer = HeapTrimmer::new();
         let mut trims = |before: usize, after: usize| {
             let has_trimmed = Cell::new(false);
             let resident = || if has_trimmed.get() { after } else { before };
-            trimmer.trim_if_needed_with(resident, || has_trimmed.set(true));
+            trimmer.trim_if_needed(1_600, resident, || has_trimmed.set(true));
             has_trimmed.get()
         };
 

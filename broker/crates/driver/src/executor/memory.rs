@@ -10,7 +10,7 @@ use corelog_base::io::memory::{LentRange, Memory, Piece, Slot, slot_bytes};
 use corelog_base::limits::SLOT_BYTES_MIN;
 use corelog_runtime::{Buffer, ReadBytes, WriteBytes};
 
-use super::heap::HeapTrimmer;
+use super::heap;
 
 /// The limit on idle bytes across all size classes. The memory budget does not count idle bytes, so they must stay
 /// small relative to the budget.
@@ -68,7 +68,8 @@ struct IdleBlocks {
     classes: Vec<FreeList>,
     /// The total size of the idle blocks in all classes.
     bytes: usize,
-    heap: HeapTrimmer,
+    /// See [`DmaMemory::set_process_budget`]. Without a budget, the pool never trims the heap.
+    process_budget_bytes: Option<usize>,
 }
 
 /// The idle blocks of one size, as a stack.
@@ -107,8 +108,10 @@ impl IdleBlocks {
         }
 
         let Some(block) = self.classes[class].pop() else {
-            if bytes >= LARGE_BLOCK_BYTES {
-                self.heap.trim_if_needed();
+            if bytes >= LARGE_BLOCK_BYTES
+                && let Some(budget_bytes) = self.process_budget_bytes
+            {
+                heap::trim_if_needed(budget_bytes);
             }
             return Buffer::new(bytes);
         };
@@ -173,7 +176,7 @@ impl DmaMemory {
     /// Sets the sum of all shards' budgets. If the process is larger, the pool trims the heap before it allocates a
     /// large block.
     pub fn set_process_budget(&mut self, bytes: usize) {
-        self.idle.heap = HeapTrimmer::new(bytes);
+        self.idle.process_budget_bytes = Some(bytes);
     }
 
     /// Frees some of the blocks that have been idle since the last call. Otherwise each class would keep the blocks
@@ -354,7 +357,7 @@ mod tests {
     use corelog_runtime::{DirectFile, OpenMode};
 
     use super::*;
-    use crate::tests::on_both_executors;
+    use crate::tests::{on_both_executors, on_threads};
 
     #[test]
     fn slot_keeps_its_capacity_after_a_write_of_a_prefix() {
@@ -470,7 +473,8 @@ mod tests {
             // SAFETY: the call does not access the page, and writes one byte for it.
             unsafe { libc::mincore(**page as *mut _, 1, &raw mut state) == 0 && state & 1 == 1 }
         };
-        on_both_executors(async || {
+        // Only the first trim of a process is certain to happen, so this test runs on one executor.
+        on_threads(async {
             let mut memory = DmaMemory::new();
             memory.set_process_budget(1 << 20);
 
