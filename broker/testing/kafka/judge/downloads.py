@@ -243,7 +243,9 @@ def librdkafka():
         # Some tests name their topics after their source file, so that name must have no folder.
         flags = f"-O0 -DWITH_RAPIDJSON=1 -fmacro-prefix-map={source}/tests/="
         without = [f"-D{name}=OFF" for name in ["RDKAFKA_BUILD_EXAMPLES", "WITH_SSL", "WITH_SASL", "WITH_CURL", "ENABLE_LZ4_EXT"]]
-        _run(folder, "cmake", "-S", source, "-B", ".", f"-DCMAKE_C_FLAGS={flags}", f"-DCMAKE_CXX_FLAGS={flags}", *without)
+        # RapidJSON 1.1 has an invalid template that nothing instantiates. GCC rejects it since version 15.
+        cxx_flags = f"{flags} -Wno-template-body"
+        _run(folder, "cmake", "-S", source, "-B", ".", f"-DCMAKE_C_FLAGS={flags}", f"-DCMAKE_CXX_FLAGS={cxx_flags}", *without)
         _run(folder, "cmake", "--build", ".", "--target", "test-runner")
         _run(folder, "javac", "-proc:none", "-cp", kafka(), "-d", "tests", source / "tests" / "java" / "TransactionProducerCli.java")
 
