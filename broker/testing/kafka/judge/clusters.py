@@ -115,6 +115,12 @@ class Cluster:
             wire.create_topic(self.port(1), self.login, name, partitions, configs or {})
         self._partitions[name] = partitions
 
+    def wait_for_leaders(self, topic):
+        def has_leaders():
+            return all(wire.count_leaders(self.port(number), self.login, topic) == self._partitions[topic] for number in self.numbers)
+
+        wait_until(has_leaders, 300, f"every broker of {self.name} names the leaders of {topic}")
+
     def delete_topic(self, name):
         wire.delete_topic(self.port(1), self.login, name)
         del self._partitions[name]

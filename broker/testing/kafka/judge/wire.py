@@ -1,5 +1,6 @@
 """The few Kafka requests that the script sends by itself, so that preparing a suite needs no client."""
 
+import io
 import socket
 import ssl
 import struct
@@ -54,6 +55,29 @@ def count_nodes(port, login):
         return struct.unpack_from(">i", _call(port, login, METADATA, 1, struct.pack(">i", 0)))[0]
     except (OSError, struct.error):
         return 0
+
+
+def count_leaders(port, login, topic):
+    """Returns the number of the topic's partitions for which the broker names a leader."""
+    response = io.BytesIO(_call(port, login, METADATA, 1, struct.pack(">i", 1) + _string(topic)))
+
+    def read(code):
+        return struct.unpack(f">{code}", response.read(struct.calcsize(f">{code}")))
+
+    def read_string():
+        return response.read(max(read("h")[0], 0))
+
+    for _ in range(*read("i")):
+        _node, _host, _port, _rack = read("i"), read_string(), read("i"), read_string()
+    _controller, _topics, _error, _name, _is_internal = *read("iih"), read_string(), read("?")
+
+    leaders = 0
+    for _ in range(*read("i")):
+        _error, _partition, leader = read("hii")
+        _replicas = read(f"{read('i')[0]}i")
+        _in_sync_replicas = read(f"{read('i')[0]}i")
+        leaders += leader >= 0
+    return leaders
 
 
 def create_topic(port, login, name, partitions, configs):

@@ -123,4 +123,6 @@ def go_clients(trial):
         for client in ["kafka-go", "sarama"]:
             with trial.test(client):
                 cluster.create_topic(client, PARTITIONS)
+                # A new cluster may still be in its first elections, and kafka-go does not retry a partition without a leader.
+                cluster.wait_for_leaders(client)
                 processes.run([program, client, cluster.bootstrap])
