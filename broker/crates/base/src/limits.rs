@@ -103,7 +103,9 @@ pub use corelog_protocol::message::BROKERS_MAX;
 
 /// The highest cluster version that this program supports. It increases with each release that introduces a new on-disk
 /// or inter-broker format. A new format is used only once the metadata has reached the version that introduced it.
-pub const CLUSTER_VERSION: u16 = 5;
+pub const CLUSTER_VERSION: u16 = 6;
+/// The cluster version that allows the formats of release 0.7.0.
+pub const CLUSTER_VERSION_0_7: u16 = 6;
 /// The cluster version that allows the formats of release 0.5.0.
 pub const CLUSTER_VERSION_0_5: u16 = 4;
 /// The lowest cluster version that this program serves: that of release 0.4.0.
