@@ -8,7 +8,7 @@ use corelog_driver::audit::{AuditEvent, ChangeDescription};
 use corelog_driver::config::Config;
 use corelog_driver::empty_start::{self, EmptyStart};
 use corelog_driver::monitor::Monitor;
-use corelog_driver::{Driver, HousekeepingPin, StartError};
+use corelog_driver::{Driver, HousekeepingPin, Shutdown, StartError};
 
 use crate::admin_port::AdminPort;
 use crate::audit::AuditWriter;
@@ -92,12 +92,12 @@ impl Broker {
     }
 
     /// Stops gracefully, like [`Driver::stop`].
-    pub fn stop(self) {
+    pub fn stop(self) -> Shutdown {
         drop(self.admin_port);
         if let Some(writer) = &self.audit_writer {
             writer.finish();
         }
-        self.driver.stop();
+        self.driver.stop()
     }
 
     /// Stops immediately, like [`Driver::abort`].

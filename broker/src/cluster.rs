@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use corelog::Profile;
 use corelog_driver::config::{Config, ConfigError, KafkaSettings, Listen, Listener};
 use corelog_driver::{IDENTITY_FILE, LOCAL_CLUSTER_FILE, ReservedPorts, StartError, random_u128};
+use corelog_driver::Shutdown;
 use corelog_protocol::ids::ClusterId;
 
 use crate::Broker;
@@ -234,11 +235,15 @@ impl LocalCluster {
         }
     }
 
-    /// Stops all brokers gracefully.
-    pub fn stop(mut self) {
+    /// Stops all brokers gracefully. The result is [`Shutdown::TimedOut`] if that of any broker is.
+    pub fn stop(mut self) -> Shutdown {
+        let mut shutdown = Shutdown::Graceful;
         for broker in self.brokers.iter_mut().filter_map(Option::take) {
-            broker.stop();
+            if broker.stop() == Shutdown::TimedOut {
+                shutdown = Shutdown::TimedOut;
+            }
         }
+        shutdown
     }
 
     pub fn brokers(&self) -> &[Option<Broker>] {

@@ -93,6 +93,15 @@ pub struct Driver {
     locks: Vec<File>,
 }
 
+/// How [`Driver::stop`] ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Shutdown {
+    /// Everything that the broker has acknowledged is durable.
+    Graceful,
+    /// A shard did not stop in time, so its files are as after a crash.
+    TimedOut,
+}
+
 /// The result of [`Driver::first_start`].
 pub(crate) struct FirstStart {
     pub is_empty: bool,
@@ -355,8 +364,8 @@ impl Driver {
     }
 
     /// Stops gracefully: the shards reject new work, make all acknowledged data durable, and close. If a shard has not
-    /// stopped after `runtime.stop_ms_max`, the driver aborts it and logs a message.
-    pub fn stop(mut self) {
+    /// stopped after `runtime.stop_ms_max`, the driver aborts it.
+    pub fn stop(mut self) -> Shutdown {
         // Stop the monitor first. Shutting down closes the links to the other brokers, and the monitor would report
         // them all as unreachable.
         self.monitor_thread = None;
@@ -377,7 +386,8 @@ impl Driver {
                 }
             }
         }
-        self.end();
+        let has_ended = self.end();
+        if running.is_empty() && has_ended { Shutdown::Graceful } else { Shutdown::TimedOut }
     }
 
     /// Stops immediately, as a crash would: nothing is fsynced or acknowledged, and queued work is dropped. Returns
@@ -473,8 +483,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Stops all executors, and unlocks the directories once they have exited.
-    fn end(&mut self) {
+    /// Stops all executors, and unlocks the directories once they have exited. Returns false if a thread hangs.
+    fn end(&mut self) -> bool {
         // Stop the watchdog, which would mistake an executor that has exited for a hung one. An executor that really
         // hangs is handled below.
         self.watchdog = None;
@@ -513,6 +523,7 @@ impl Driver {
         }
         self.locks.clear();
         self.names = None;
+        !hung
     }
 }
 

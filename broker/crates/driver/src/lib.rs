@@ -20,7 +20,7 @@ mod process;
 #[cfg(test)]
 mod tests;
 
-pub use broker::{Driver, random_u128};
+pub use broker::{Driver, Shutdown, random_u128};
 pub use corelog_keys as keys;
 pub use corelog_runtime::{IoBackend, SHORTAGE_PAUSE};
 pub use disk::delays::Delays;

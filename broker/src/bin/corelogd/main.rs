@@ -15,7 +15,8 @@ use clap::{CommandFactory, Parser};
 use corelog_broker::config::environment::PREFIX;
 use corelog_broker::config::{Config, ConfigError, Listen, LogFormat, NodeLayout};
 use corelog_broker::init::{KEY_FILE, PROFILE_FILE};
-use corelog_broker::{Broker, LocalCluster, StartError, StopRequest, StopSignal};
+use corelog_broker::fatal::FatalReason;
+use corelog_broker::{Broker, LocalCluster, Shutdown, StartError, StopRequest, StopSignal};
 use corelog_driver::log_queue;
 use sd_notify::NotifyState;
 use tracing::field::Field;
@@ -200,7 +201,17 @@ fn main() {
         reload();
     });
 
-    broker.stop();
+    finish(broker.stop());
+}
+
+/// Logs how the shutdown went, and exits with an error if it was not graceful.
+fn finish(shutdown: Shutdown) {
+    if shutdown == Shutdown::TimedOut {
+        let exit_code = FatalReason::TimedOut.exit_code();
+        tracing::error!(exit_code, "stopped as in a crash, after `runtime.stop_ms_max`: check the disks");
+        log_queue::flush();
+        exit(exit_code);
+    }
     tracing::info!("stopped");
     log_queue::flush();
 }
@@ -345,9 +356,7 @@ fn run_local_cluster(
         reload();
     });
 
-    cluster.stop();
-    tracing::info!("stopped");
-    log_queue::flush();
+    finish(cluster.stop());
 }
 
 fn read_config(arguments: &Arguments) -> Result<Config, StartError> {

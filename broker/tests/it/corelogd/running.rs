@@ -82,6 +82,17 @@ fn sighup_reloads_the_log_level_and_survives_a_broken_file() {
 }
 
 #[test]
+fn shutdown_that_aborts_its_shards_has_its_own_exit_code() {
+    let Some(directory) = real_directory() else { return };
+    // A graceful stop needs an fsync, which takes longer than the stop may.
+    let config = write_config(directory.path(), "runtime.stop_ms_max = 100");
+    let mut broker = Process::start(&config, |it| it.env("CORELOG_DELAYS", "flush=200000"));
+    broker.signal(libc::SIGTERM);
+    assert_eq!(broker.child.wait().unwrap().code(), Some(FatalReason::TimedOut.exit_code()));
+    broker.logged("aborting them");
+}
+
+#[test]
 fn start_names_an_unwritable_file_or_folder() {
     let Some(directory) = real_directory() else { return };
     let config = write_config(directory.path(), "");

@@ -247,5 +247,7 @@ fn two_survivors_of_four_brokers_have_all_lanes_together() {
     let (brokers, client) = start_all(&configs(&survivors, &id));
     assert_eq!(count(&client, TOPIC), RECORDS + 60);
     client.admin().create_topic("later", 4).expect("the metadata has a quorum");
-    brokers.into_iter().for_each(Broker::stop);
+    for broker in brokers {
+ broker.stop();
+ }
 }

@@ -30,7 +30,7 @@ pub enum FatalReason {
     Directory,
     /// The runtime could not start its executors.
     Runtime,
-    /// Recovery or a graceful shutdown did not finish in time.
+    /// A graceful shutdown did not finish in time.
     TimedOut,
 }
 
