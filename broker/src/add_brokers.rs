@@ -10,7 +10,9 @@ use corelog_driver::config::{Config, ConfigError, Listen};
 use corelog_driver::keys::ClusterKey;
 use corelog_driver::{StartError, cluster_of};
 
-use crate::init::{CONFIG_FILE, KEY_FILE, listen_for, with_port, with_settings, write_public};
+use crate::init::{
+    CONFIG_FILE, KEY_FILE, absolute_list, listen_for, with_port, with_settings, write_public,
+};
 
 /// The brokers to add, and the existing broker that they join.
 #[derive(Debug)]
@@ -76,11 +78,7 @@ impl Plan {
             })?,
         };
         if !request.data.is_empty() {
-            text = with_settings(
-                &text,
-                "",
-                &[("data", quoted_list(request.data.iter().map(|it| it.display())))],
-            );
+            text = with_settings(&text, "", &[("data", Some(absolute_list(request.data)?))]);
         }
         let mut config = Config::parse(&text)?;
         config.resolve_key_paths(request.config.parent().unwrap_or(Path::new("")));
@@ -111,7 +109,7 @@ impl Plan {
                 ))
                 .into());
             }
-            let config_text = joining_text(&config_text, &config, number, &address, &folder);
+            let config_text = joining_text(&config_text, &config, number, &address, &folder)?;
             check(&config_text, request.config)?;
             new_brokers.push(NewBroker { number, address, folder, config_text });
         }
@@ -206,12 +204,18 @@ fn numbered(host: &str, brokers: &[(u32, String)]) -> Result<(u32, String), Conf
 
 /// Builds a new broker's configuration by copying the existing broker's configuration and omitting the host-specific
 /// settings.
-fn joining_text(text: &str, config: &Config, number: u32, address: &str, folder: &Path) -> String {
+fn joining_text(
+    text: &str,
+    config: &Config,
+    number: u32,
+    address: &str,
+    folder: &Path,
+) -> Result<String, ConfigError> {
     let listen = listen_for(address);
     let mut text = with_settings(text, "", &[("listen", quoted(listen)), ("listeners", None)]);
     if listen.ip().is_loopback() {
         // The new broker runs on this host too, so it needs its own data directory.
-        text = with_settings(&text, "", &[("data", quoted_list([folder.join("data").display()]))]);
+        text = with_settings(&text, "", &[("data", Some(absolute_list(&[folder.join("data")])?))]);
     }
     let own = [
         ("broker", Some(number.to_string())),
@@ -234,7 +238,7 @@ fn joining_text(text: &str, config: &Config, number: u32, address: &str, folder:
     if config.has_key() {
         text = with_settings(&text, "security", &[("key", quoted(KEY_FILE))]);
     }
-    text
+    Ok(text)
 }
 
 /// Checks a configuration that was made from `file`.

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 
 use corelog::Profile;
 use corelog_driver::config::{Config, ConfigError, KafkaSettings, Listen, Listener};
-use corelog_driver::{IDENTITY_FILE, LOCAL_CLUSTER_FILE, ReservedPorts, StartError, random_u128};
-use corelog_driver::Shutdown;
+use corelog_driver::{
+    IDENTITY_FILE, LOCAL_CLUSTER_FILE, ReservedPorts, Shutdown, StartError, random_u128,
+};
 use corelog_protocol::ids::ClusterId;
 
 use crate::Broker;
@@ -148,6 +149,7 @@ impl LocalCluster {
             config.is_moved = true;
             config.lists_all_brokers = true;
             config.cluster.broker = number;
+            config.cluster.marker = PathBuf::new();
             config.cluster.brokers.clone_from(&brokers);
             if config.cluster.id.is_empty() {
                 config.cluster.id = cluster_id(folder)?;

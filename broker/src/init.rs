@@ -21,15 +21,23 @@ pub const PROFILE_FILE: &str = "admin.profile";
 /// File name of a new cluster's configuration.
 pub const CONFIG_FILE: &str = "corelogd.toml";
 
+/// The data directory of the systemd unit.
+const SYSTEM_DATA: &str = "/var/lib/corelog/data";
 const FIRST_ADMIN: &str = "admin";
 
 /// Writes a new cluster's configuration and key into `folder`, and writes the first admin's profile to `profile`. Each
-/// of the `hosts` is a name or an IP address, with or without a port. Returns the configuration.
+/// of the `hosts` is a name or an IP address, with or without a port. `data` has the brokers' data directories, and is
+/// empty for the default. Returns the configuration.
 ///
 /// # Errors
 /// If a host is malformed, or one of the files exists or cannot be written.
-pub fn new_cluster(hosts: &[String], folder: &Path, profile: &Path) -> Result<Config, StartError> {
-    let text = config_text(hosts)?;
+pub fn new_cluster(
+    hosts: &[String],
+    data: &[PathBuf],
+    folder: &Path,
+    profile: &Path,
+) -> Result<Config, StartError> {
+    let text = config_text(hosts, data)?;
     let config = Config::parse(&text)?;
     let config_path = folder.join(CONFIG_FILE);
     refuse_existing(&[&config_path, &folder.join(KEY_FILE), profile])?;
@@ -170,7 +178,7 @@ fn refuse_existing(paths: &[&Path]) -> Result<(), ConfigError> {
     }
 }
 
-fn config_text(hosts: &[String]) -> Result<String, ConfigError> {
+fn config_text(hosts: &[String], data: &[PathBuf]) -> Result<String, ConfigError> {
     let addresses: Vec<String> =
         hosts.iter().map(|host| with_port(host)).collect::<Result<_, _>>()?;
     let first = addresses
@@ -179,12 +187,15 @@ fn config_text(hosts: &[String]) -> Result<String, ConfigError> {
     let listen = listen_for(first);
     let entries = (1..).zip(&addresses).map(|(number, address)| format!("\"{number}@{address}\""));
     let brokers = entries.collect::<Vec<_>>().join(", ");
+    // Brokers on loopback run on this machine, usually as a trial by an ordinary user.
+    let default = [PathBuf::from(if listen.ip().is_loopback() { "data" } else { SYSTEM_DATA })];
+    let data = absolute_list(if data.is_empty() { &default } else { data })?;
     let id = random_u128();
     Ok(format!(
         "# The same file serves all brokers. `corelogd --print-config` explains every setting.\n\
          listen = \"{listen}\"\n\
-         # One directory per disk. A relative path starts at the working directory.\n\
-         data = [\"data\"]\n\
+         # One directory per disk.\n\
+         data = {data}\n\
          \n\
          [cluster]\n\
          id = \"{id:032x}\"\n\
@@ -195,6 +206,17 @@ fn config_text(hosts: &[String]) -> Result<String, ConfigError> {
          # A relative path starts at the folder of this file.\n\
          key = \"{KEY_FILE}\"\n"
     ))
+}
+
+/// Returns the paths as a TOML list. They are made absolute, so that a broker finds its data from any working
+/// directory.
+pub(crate) fn absolute_list(paths: &[PathBuf]) -> Result<String, ConfigError> {
+    let quoted = |path: &PathBuf| match std::path::absolute(path) {
+        Ok(absolute) => Ok(serde_json::Value::from(absolute.to_string_lossy()).to_string()),
+        Err(error) => Err(ConfigError(format!("{path:?} is not a usable path ({error})."))),
+    };
+    let items: Vec<String> = paths.iter().map(quoted).collect::<Result<_, _>>()?;
+    Ok(format!("[{}]", items.join(", ")))
 }
 
 /// Returns the listen address for a broker that is reached at this `host:port`: loopback if the host is loopback,
@@ -279,14 +301,15 @@ mod tests {
     #[test]
     fn hosts_of_every_form_become_numbered_brokers() {
         let hosts = ["10.0.0.1", "b.example:7000", "fd00::3", "[fd00::4]:1"].map(String::from);
-        let config = Config::parse(&config_text(&hosts).expect("valid")).expect("valid");
+        let config = Config::parse(&config_text(&hosts, &[]).expect("valid")).expect("valid");
         assert_eq!(
             config.cluster.brokers,
             ["1@10.0.0.1:7420", "2@b.example:7000", "3@[fd00::3]:7420", "4@[fd00::4]:1"]
         );
         assert_eq!(config.listen.to_string(), "0.0.0.0:7420");
+        assert_eq!(config.data, [Path::new(SYSTEM_DATA)]);
         for host in ["", "0.0.0.0", "a b", "a\"b", "a:0", "a:b", "http://a"] {
-            let error = config_text(&[host.to_owned()]).expect_err(host);
+            let error = config_text(&[host.to_owned()], &[]).expect_err(host);
             assert!(error.0.contains("is not a broker address"), "{error}");
         }
     }

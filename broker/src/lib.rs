@@ -20,6 +20,6 @@ pub use cluster::{LOCAL_BROKERS_MAX, LocalCluster};
 pub use corelog_base::IS_TEST_BUILD;
 pub use corelog_driver::{
     ChosenIo, Counters, Delays, ExportedRecord, Inspection, IoBackend, NewBroker, Recovery,
-    ShardCounters, Shutdown, StartError, StopRequest, StopSignal, Survey, Survivors, config, export, fatal,
-    keys, restore,
+    ShardCounters, Shutdown, StartError, StopRequest, StopSignal, Survey, Survivors, config,
+    export, fatal, keys, restore,
 };

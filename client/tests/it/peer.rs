@@ -219,6 +219,7 @@ fn topic() -> TopicInfo {
         generation: 1,
         name_tag: NameTag::UNSTATED,
         delete_grace_ms: 0,
+        founding: 0,
         id: TopicId(1),
         name: "t".into(),
         configs: Vec::new(),

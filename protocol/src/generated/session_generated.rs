@@ -165,6 +165,7 @@ impl<'a> Hello<'a> {
     pub const VT_CREDENTIALS: ::flatbuffers::VOffsetT = 18;
     pub const VT_REPLACES: ::flatbuffers::VOffsetT = 20;
     pub const VT_ON_BEHALF_OF: ::flatbuffers::VOffsetT = 22;
+    pub const VT_FOUNDING: ::flatbuffers::VOffsetT = 24;
 
     #[inline]
     pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -177,6 +178,7 @@ impl<'a> Hello<'a> {
         args: &'args HelloArgs<'args>
     ) -> ::flatbuffers::WIPOffset<Hello<'bldr>> {
         let mut builder = HelloBuilder::new(_fbb);
+        if let Some(x) = args.founding { builder.add_founding(x); }
         builder.add_replaces(args.replaces);
         if let Some(x) = args.incarnation { builder.add_incarnation(x); }
         if let Some(x) = args.on_behalf_of { builder.add_on_behalf_of(x); }
@@ -270,6 +272,14 @@ impl<'a> Hello<'a> {
         // which contains a valid value in this slot
         unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'a, u8>>>(Hello::VT_ON_BEHALF_OF, None)}
     }
+
+    #[inline]
+    pub fn founding(&self) -> Option<u64> {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(Hello::VT_FOUNDING, None)}
+    }
 }
 
 impl ::flatbuffers::Verifiable for Hello<'_> {
@@ -288,6 +298,7 @@ impl ::flatbuffers::Verifiable for Hello<'_> {
             .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("credentials", Self::VT_CREDENTIALS, false)?
             .visit_field::<u64>("replaces", Self::VT_REPLACES, false)?
             .visit_field::<::flatbuffers::ForwardsUOffset<::flatbuffers::Vector<'_, u8>>>("on_behalf_of", Self::VT_ON_BEHALF_OF, false)?
+            .visit_field::<u64>("founding", Self::VT_FOUNDING, false)?
             .finish();
         Ok(())
     }
@@ -304,6 +315,7 @@ pub struct HelloArgs<'a> {
     pub credentials: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
     pub replaces: u64,
     pub on_behalf_of: Option<::flatbuffers::WIPOffset<::flatbuffers::Vector<'a, u8>>>,
+    pub founding: Option<u64>,
 }
 
 impl<'a> Default for HelloArgs<'a> {
@@ -320,6 +332,7 @@ impl<'a> Default for HelloArgs<'a> {
             credentials: None,
             replaces: 0,
             on_behalf_of: None,
+            founding: None,
         }
     }
 }
@@ -381,6 +394,11 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> HelloBuilder<'a, 'b, A> {
     }
 
     #[inline]
+    pub fn add_founding(&mut self, founding: u64) {
+        self.fbb_.push_slot_always::<u64>(Hello::VT_FOUNDING, founding);
+    }
+
+    #[inline]
     pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> HelloBuilder<'a, 'b, A> {
         let start = _fbb.start_table();
         HelloBuilder {
@@ -409,6 +427,7 @@ impl ::core::fmt::Debug for Hello<'_> {
         ds.field("credentials", &self.credentials());
         ds.field("replaces", &self.replaces());
         ds.field("on_behalf_of", &self.on_behalf_of());
+        ds.field("founding", &self.founding());
         ds.finish()
     }
 }

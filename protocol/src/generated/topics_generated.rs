@@ -1155,6 +1155,7 @@ impl<'a> TopicInfo<'a> {
     pub const VT_GENERATION: ::flatbuffers::VOffsetT = 30;
     pub const VT_NAME_TAG: ::flatbuffers::VOffsetT = 32;
     pub const VT_DELETE_GRACE_MS: ::flatbuffers::VOffsetT = 34;
+    pub const VT_FOUNDING: ::flatbuffers::VOffsetT = 36;
 
     #[inline]
     pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -1167,6 +1168,7 @@ impl<'a> TopicInfo<'a> {
         args: &'args TopicInfoArgs<'args>
     ) -> ::flatbuffers::WIPOffset<TopicInfo<'bldr>> {
         let mut builder = TopicInfoBuilder::new(_fbb);
+        builder.add_founding(args.founding);
         builder.add_delete_grace_ms(args.delete_grace_ms);
         if let Some(x) = args.retention_bytes { builder.add_retention_bytes(x); }
         if let Some(x) = args.retention_ms { builder.add_retention_ms(x); }
@@ -1314,6 +1316,14 @@ impl<'a> TopicInfo<'a> {
         // which contains a valid value in this slot
         unsafe { self._tab.get::<u64>(TopicInfo::VT_DELETE_GRACE_MS, Some(0)).unwrap()}
     }
+
+    #[inline]
+    pub fn founding(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(TopicInfo::VT_FOUNDING, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicInfo<'_> {
@@ -1338,6 +1348,7 @@ impl ::flatbuffers::Verifiable for TopicInfo<'_> {
             .visit_field::<u32>("generation", Self::VT_GENERATION, false)?
             .visit_field::<u8>("name_tag", Self::VT_NAME_TAG, false)?
             .visit_field::<u64>("delete_grace_ms", Self::VT_DELETE_GRACE_MS, false)?
+            .visit_field::<u64>("founding", Self::VT_FOUNDING, false)?
             .finish();
         Ok(())
     }
@@ -1360,6 +1371,7 @@ pub struct TopicInfoArgs<'a> {
     pub generation: u32,
     pub name_tag: u8,
     pub delete_grace_ms: u64,
+    pub founding: u64,
 }
 
 impl<'a> Default for TopicInfoArgs<'a> {
@@ -1382,6 +1394,7 @@ impl<'a> Default for TopicInfoArgs<'a> {
             generation: 0,
             name_tag: 0,
             delete_grace_ms: 0,
+            founding: 0,
         }
     }
 }
@@ -1473,6 +1486,11 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicInfoBuilder<'a, 'b, A> {
     }
 
     #[inline]
+    pub fn add_founding(&mut self, founding: u64) {
+        self.fbb_.push_slot::<u64>(TopicInfo::VT_FOUNDING, founding, 0);
+    }
+
+    #[inline]
     pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> TopicInfoBuilder<'a, 'b, A> {
         let start = _fbb.start_table();
         TopicInfoBuilder {
@@ -1507,6 +1525,7 @@ impl ::core::fmt::Debug for TopicInfo<'_> {
         ds.field("generation", &self.generation());
         ds.field("name_tag", &self.name_tag());
         ds.field("delete_grace_ms", &self.delete_grace_ms());
+        ds.field("founding", &self.founding());
         ds.finish()
     }
 }

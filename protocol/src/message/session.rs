@@ -51,6 +51,9 @@ pub struct Hello {
     /// Address of the browser on whose behalf the admin port connects. The broker ignores this field if any other
     /// client sends it.
     pub on_behalf_of: Option<IpAddr>,
+    /// The [`TopicInfo::founding`](super::TopicInfo::founding) of the cluster to which the client's offsets and
+    /// partition ids belong, if it has any.
+    pub founding: Option<u64>,
 }
 
 impl Hello {
@@ -68,6 +71,7 @@ impl Hello {
             credentials: Vec::new(),
             replaces: 0,
             on_behalf_of: None,
+            founding: None,
         }
     }
 
@@ -103,6 +107,7 @@ impl Hello {
                 .on_behalf_of()
                 .map(|octets| address_from_wire(octets.bytes()))
                 .transpose()?,
+            founding: table.founding(),
         })
     }
 }
@@ -119,6 +124,7 @@ impl fmt::Debug for Hello {
             .field("incarnation", &self.incarnation)
             .field("mechanism", &self.mechanism)
             .field("on_behalf_of", &self.on_behalf_of)
+            .field("founding", &self.founding)
             .finish_non_exhaustive()
     }
 }
@@ -139,6 +145,7 @@ impl sealed::Table for Hello {
             on_behalf_of: self
                 .on_behalf_of
                 .map(|address| builder.create_vector(&address_to_wire(address))),
+            founding: self.founding,
         };
         wire::Hello::create(builder, &args).as_union_value()
     }

@@ -60,6 +60,7 @@ fn messages_at_all_limits_decode() {
             generation: 1,
             name_tag: NameTag::UNSTATED,
             delete_grace_ms: 0,
+            founding: 0,
             id: TopicId(1),
             name: "x".repeat(TOPIC_NAME_BYTES_MAX),
             configs: Vec::new(),

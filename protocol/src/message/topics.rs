@@ -180,6 +180,9 @@ pub struct TopicInfo {
     pub name_tag: NameTag,
     /// How long the topic could be undeleted if it were deleted now, in ms. 0 means that a deletion is final.
     pub delete_grace_ms: u64,
+    /// A random number that was drawn when the cluster was founded, or 0 if that was below cluster version 6. Ids and
+    /// offsets from another founding mean nothing here. A restore keeps the number.
+    pub founding: u64,
 }
 
 impl TopicInfo {
@@ -247,6 +250,7 @@ fn topic_from_wire(topic: Option<wire::TopicInfo<'_>>) -> Result<TopicInfo, Malf
         generation: topic.generation().max(topic.id()),
         name_tag: Field::read(topic.name_tag())?,
         delete_grace_ms: topic.delete_grace_ms(),
+        founding: topic.founding(),
     })
 }
 
@@ -287,6 +291,7 @@ fn topic_to_wire<'b>(
         generation: if topic.generation == topic.id.0 { 0 } else { topic.generation },
         name_tag: topic.name_tag.to_wire(),
         delete_grace_ms: topic.delete_grace_ms,
+        founding: topic.founding,
     };
     wire::TopicInfo::create(builder, &args)
 }

@@ -167,6 +167,7 @@ pub fn hello() -> Hello {
         credentials: vec![1, 2, 3],
         replaces: 0,
         on_behalf_of: None,
+        founding: None,
     }
 }
 
@@ -339,6 +340,7 @@ fn topic_info() -> TopicInfo {
         generation: 5,
         name_tag: NameTag::UNSTATED,
         delete_grace_ms: 0,
+        founding: 0,
         id: TopicId(5),
         name: "orders".into(),
         configs: Vec::new(),

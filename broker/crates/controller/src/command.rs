@@ -18,6 +18,7 @@
 //! tag 14 LanePreferLeader:  lane u32, epoch u64, broker u32
 //! tag 15 LaneReassign:      lane u32, epoch u64, set
 //! tag 16 LanesAdd:          first u32, count u32, count x set   lanes first, first + 1, ...
+//! tag 17 Found:             founding u64, then as tag 1
 //! tag 20 TopicSetOrdered:   topic u32, is_ordered u8
 //! tag 21 FirstAdmin:        name, count u32, count x verifier   see `corelog_base::codec` for verifiers
 //! tag 22 Access:            now i64, count u32, count x edit    and for these edits
@@ -94,6 +95,11 @@ pub enum Command {
     /// Creates the initial lanes. Each lane's replica list starts with its preferred leader. This command can be
     /// applied only once.
     Boot {
+        lanes: Vec<Arc<[LaneReplica]>>,
+    },
+    /// Like `Boot`, and also sets `ClusterSettings::founding`.
+    Found {
+        founding: u64,
         lanes: Vec<Arc<[LaneReplica]>>,
     },
     /// Adds lanes. `first` is one above the highest existing lane.
@@ -329,6 +335,15 @@ impl Command {
         }
     }
 
+    /// Adds the random number of a new cluster to its `Boot`. Any other command is returned unchanged.
+    #[must_use]
+    pub fn with_founding(self, founding: u64) -> Self {
+        match self {
+            Self::Boot { lanes } => Self::Found { founding, lanes },
+            command => command,
+        }
+    }
+
     /// Sets the time of a topic deletion. Any other command is returned unchanged.
     ///
     /// The controller leader supplies the time, because a broker whose clock is wrong does not keep that role.
@@ -384,6 +399,7 @@ variants!(Command {
     14 => LanePreferLeader { lane, epoch, to },
     15 => LaneReassign { lane, epoch, replicas(read_set) },
     16 => LanesAdd { first, lanes(read_sets) },
+    17 => Found { founding, lanes(read_sets) },
     20 => TopicSetOrdered { topic, is_ordered },
     21 => FirstAdmin { name, verifiers },
     22 => Access { now, edits },
@@ -480,6 +496,7 @@ mod tests {
                 lanes: vec![LaneId(2), LaneId(1)],
             },
             Command::TopicDeleteAndPurge { name: "orders".into() },
+            Command::Found { founding: 77, lanes: vec![set(&[(1, 0)])] },
             Command::TopicDelete { topic: TopicId(4), deleted_at: Wall(7), grace_ms: 9 },
             Command::TopicUndelete { topic: TopicId(4), name: "orders".into() },
             Command::TopicsPurge {

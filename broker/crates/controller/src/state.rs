@@ -394,7 +394,8 @@ impl State {
 
     fn execute(&mut self, command: &Command, purges: &mut Vec<Purge>) -> Outcome {
         match command {
-            Command::Boot { lanes } => self.boot(lanes),
+            Command::Boot { lanes } => self.boot(0, lanes),
+            Command::Found { founding, lanes } => self.boot(*founding, lanes),
             Command::LanesAdd { first, lanes } => self.add_lanes(None, *first, lanes),
             Command::PoolLanesAdd { pool, first, lanes } => {
                 self.add_lanes(Some(*pool), *first, lanes)

@@ -59,7 +59,7 @@ use crate::process::monitor::Monitor;
 use crate::process::periodic_thread::PeriodicThread;
 use crate::process::start::{Prepared, Resources};
 use crate::process::start_error::StartError;
-use crate::process::{log_queue, security, watchdog};
+use crate::process::{log_queue, marker, security, watchdog};
 
 /// How often the data directories' age counter is incremented. If a disk is restored from a copy that is more recent
 /// than this interval, the broker may not notice the restore.
@@ -86,6 +86,7 @@ pub struct Driver {
     space_thread: Option<PeriodicThread>,
     file_thread: Option<PeriodicThread>,
     monitor_thread: Option<PeriodicThread>,
+    marker_thread: Option<PeriodicThread>,
     keyring: Option<Arc<Keyring>>,
     keyring_threads: Vec<PeriodicThread>,
     gate: Option<Gate>,
@@ -168,6 +169,7 @@ impl Driver {
             space_thread: None,
             file_thread: None,
             monitor_thread: None,
+            marker_thread: None,
             keyring_threads: keyring_threads.map_err(StartError::thread)?.unwrap_or_default(),
             keyring,
             gate: None,
@@ -218,12 +220,24 @@ impl Driver {
         housekeeping::warn_of_shared_pool_cores(config, &cores);
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             io = %io_backend, "broker ready");
-        let (groups_max, throttle_watch) =
-            (config.admin.series_max as usize, ThrottleWatch::new(&devices, &config.log));
-        let monitor_thread =
-            monitor.start(broker.handles(), broker.keyring(), groups_max, throttle_watch);
-        broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
+        let throttle_watch = ThrottleWatch::new(&devices, &config.log);
+        broker.start_monitor(config, &monitor, throttle_watch).map_err(StartError::thread)?;
         Ok(broker)
+    }
+
+    /// Starts the health checks, and the thread that waits for them to report a cluster.
+    fn start_monitor(
+        &mut self,
+        config: &Config,
+        monitor: &Arc<Monitor>,
+        throttle_watch: ThrottleWatch,
+    ) -> io::Result<()> {
+        let groups_max = config.admin.series_max as usize;
+        let thread =
+            Arc::clone(monitor).start(self.handles(), self.keyring(), groups_max, throttle_watch);
+        self.monitor_thread = Some(thread?);
+        self.marker_thread = marker::write_when_founded(config, self.cluster(), monitor)?;
+        Ok(())
     }
 
     /// Starts the thread for handshakes and logins, if the broker has a cluster key.
@@ -564,6 +578,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         connection_limits,
         keyring,
         recovered_metadata,
+        must_join,
     } = prepared;
     let shards = resources.sizing.cores.len();
     let process = random_u128() as u64;
@@ -604,7 +619,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         secret: Secret::new(corelog_keys::random_bytes()),
         age: identity.age,
         cluster_brokers: addresses.brokers.clone(),
-        join: config.cluster.join,
+        join: *must_join,
         founding_delay: if config.lists_all_brokers { Nanos(0) } else { FOUNDING_DELAY },
         accepts_lost_files: config.accepts_lost_files,
         advertise: addresses.advertise,

@@ -17,3 +17,16 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- define "corelog.keySecret" -}}
 {{ .Values.keySecret | default (printf "%s-key" .Release.Name) }}
 {{- end }}
+
+{{- define "corelog.clusterId" -}}
+{{ .Values.clusterId | default (printf "%s/%s" .Release.Namespace .Release.Name | sha256sum | trunc 32) }}
+{{- end }}
+
+{{/* The ConfigMap that exists once this cluster does. A new cluster id has none yet. */}}
+{{- define "corelog.marker" -}}
+{{ .Release.Name }}-founded-{{ include "corelog.clusterId" . | sha256sum | trunc 8 }}
+{{- end }}
+
+{{- define "corelog.image" -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end }}

@@ -60,10 +60,11 @@ spec:
         seccompProfile: { type: RuntimeDefault }
       containers:
         - name: corelogd
-          image: {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+          image: {{ include "corelog.image" . }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           envFrom:
             - configMapRef: { name: {{ $name }}-brokers }
+            - configMapRef: { name: {{ include "corelog.marker" . }}, optional: true }
             {{- with (.Values.bucket).secret }}
             - secretRef: { name: {{ . | quote }} }
             {{- end }}
@@ -76,7 +77,7 @@ spec:
               valueFrom:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
             {{- $settings := dict
-              "CORELOG_CLUSTER_ID" (.Values.clusterId | default (printf "%s/%s" .Release.Namespace $name | sha256sum | trunc 32))
+              "CORELOG_CLUSTER_ID" (include "corelog.clusterId" .)
               "CORELOG_SECURITY_KEY" "/etc/corelog/cluster.key"
               "CORELOG_TLS_HOSTS" (printf "%s,%s.%s,%s.%s.svc,%s.%s" $name $name .Release.Namespace $name .Release.Namespace $name $domain)
               "CORELOG_SHARDS" .Values.cores

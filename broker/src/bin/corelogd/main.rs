@@ -14,8 +14,8 @@ use std::time::SystemTime;
 use clap::{CommandFactory, Parser};
 use corelog_broker::config::environment::PREFIX;
 use corelog_broker::config::{Config, ConfigError, Listen, LogFormat, NodeLayout};
-use corelog_broker::init::{KEY_FILE, PROFILE_FILE};
 use corelog_broker::fatal::FatalReason;
+use corelog_broker::init::{KEY_FILE, PROFILE_FILE};
 use corelog_broker::{Broker, LocalCluster, Shutdown, StartError, StopRequest, StopSignal};
 use corelog_driver::log_queue;
 use sd_notify::NotifyState;
@@ -35,6 +35,7 @@ Files of the systemd unit:
   /etc/corelog/corelogd.toml  the settings, which `--print-config` explains
   /etc/corelog/cluster.key    the key of a secured cluster, from `corelogd init`
   /var/lib/corelog/data       the data directory
+  /var/lib/corelog-marker     records that the broker's cluster exists
 
 Exit codes:
   64  a setting is wrong
@@ -208,7 +209,10 @@ fn main() {
 fn finish(shutdown: Shutdown) {
     if shutdown == Shutdown::TimedOut {
         let exit_code = FatalReason::TimedOut.exit_code();
-        tracing::error!(exit_code, "stopped as in a crash, after `runtime.stop_ms_max`: check the disks");
+        tracing::error!(
+            exit_code,
+            "stopped as in a crash, after `runtime.stop_ms_max`: check the disks"
+        );
         log_queue::flush();
         exit(exit_code);
     }
@@ -420,6 +424,9 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
             .into());
         }
         config.make_volatile();
+        config.cluster.marker = PathBuf::new();
+    } else if let Some(file) = &arguments.config {
+        config.place_marker(file);
     }
 
     config.check()?;

@@ -22,8 +22,12 @@ pub enum Tool {
         hosts: Vec<String>,
         /// Secures an existing cluster instead: writes a key next to this configuration file, and adds the key's path
         /// to the file. Creates the configuration file if the broker has none yet.
-        #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "folder"])]
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["hosts", "data", "folder"])]
         config: Option<PathBuf>,
+        /// Data directory of each broker. Repeat the option for several disks. The default is /var/lib/corelog/data, or
+        /// `data` in the current directory for brokers on loopback.
+        #[arg(long, value_name = "DIRECTORY")]
+        data: Vec<PathBuf>,
         /// Folder for the files that each broker needs.
         #[arg(long, default_value = "cluster")]
         folder: PathBuf,
@@ -118,9 +122,9 @@ impl Tool {
                     last_step(profile)
                 ));
             }
-            Self::Init { hosts, config: None, folder, profile } => {
-                let (addresses, _) =
-                    init::new_cluster(hosts, folder, profile)?.bootstrap_addresses()?;
+            Self::Init { hosts, config: None, data, folder, profile } => {
+                let settings = init::new_cluster(hosts, data, folder, profile)?;
+                let (addresses, _) = settings.bootstrap_addresses()?;
                 let config = folder.join(CONFIG_FILE);
                 say(&format!(
                     "Wrote {config}, {} and {}.\n\n\
@@ -129,7 +133,7 @@ impl Tool {
                     folder.join(KEY_FILE).display(),
                     profile.display(),
                     folder.display(),
-                    start_commands(&config, &addresses),
+                    start_commands(&config, &settings.data[0], &addresses),
                     last_step(profile),
                     config = config.display(),
                 ));
@@ -220,7 +224,7 @@ fn join_advice(plan: &Plan, config: &Path, is_dry_run: bool) -> String {
 
 /// Returns the commands that start the brokers. Brokers on loopback share one host, so each needs its own address and
 /// its own data directory.
-fn start_commands(config: &Path, addresses: &[String]) -> String {
+fn start_commands(config: &Path, data: &Path, addresses: &[String]) -> String {
     let command = format!("corelogd --config {}", config.display());
     let on_loopback = |address: &String| {
         let address: SocketAddr = address.replace("localhost:", "127.0.0.1:").parse().ok()?;
@@ -229,7 +233,8 @@ fn start_commands(config: &Path, addresses: &[String]) -> String {
     match addresses.iter().map(on_loopback).collect::<Option<Vec<_>>>() {
         Some(addresses) if addresses.len() > 1 => {
             let lines = (1..).zip(addresses).map(|(number, address)| {
-                format!("\n   {command} --listen {address} --data data-{number}")
+                let data = format!("{}-{number}", data.display());
+                format!("\n   {command} --listen {address} --data {data}")
             });
             lines.collect()
         }

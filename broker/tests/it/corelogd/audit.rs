@@ -72,7 +72,8 @@ impl Secured {
     ) -> Option<Self> {
         let folder = real_directory()?;
         let path = |name: &str| folder.path().join(name);
-        init::new_cluster(&["localhost".into()], &path("cluster"), &path("admin.profile")).unwrap();
+        init::new_cluster(&["localhost".into()], &[], &path("cluster"), &path("admin.profile"))
+            .unwrap();
         let issuer = TestIssuer::generate("one");
         fs::write(path("keys.json"), issuer.key_set()).unwrap();
         let [kafka_address, admin_address] = [reserve_address(), reserve_address()];

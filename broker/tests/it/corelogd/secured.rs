@@ -15,6 +15,13 @@ use super::running::Process;
 use super::{corelogd, refusal, write_config};
 use crate::support::{PATIENCE, eventually, real_directory, reserve_address, small_config};
 
+const SMALL: [(&str, &str); 4] = [
+    ("CORELOG_SHARDS", "1"),
+    ("CORELOG_FREE_BYTES_MIN", "0"),
+    ("CORELOG_ADMIN_LISTEN", "off"),
+    ("CORELOG_KAFKA_LISTEN", "off"),
+];
+
 fn run_in(folder: &Path, arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_corelogd"))
         .args(arguments)
@@ -43,20 +50,51 @@ fn principal(profile: &Profile, address: &str) -> Result<String, corelog::Error>
 
 /// Starts the broker that `corelogd init` has set up in this folder.
 fn start_initialized(folder: &Path) -> Process {
-    Process::start(&folder.join("cluster/corelogd.toml"), |command| {
-        command
-            .current_dir(folder)
-            .envs([("CORELOG_SHARDS", "1"), ("CORELOG_FREE_BYTES_MIN", "0")]);
-        command.env("CORELOG_ADMIN_LISTEN", "off").env("CORELOG_KAFKA_LISTEN", "off")
-    })
+    start_initialized_in(folder, folder)
+}
+
+fn start_initialized_in(folder: &Path, working_directory: &Path) -> Process {
+    let config = folder.join("cluster/corelogd.toml");
+    Process::start(&config, |command| command.current_dir(working_directory).envs(SMALL))
 }
 
 #[test]
 fn init_gives_each_broker_on_loopback_a_command_of_its_own() {
     let folder = tempfile::tempdir().unwrap();
     let advice = succeed_in(folder.path(), &["init", "127.0.0.1", "127.0.0.2", "localhost:7421"]);
-    assert!(advice.contains("--listen 127.0.0.2:7420 --data data-2\n"), "{advice}");
-    assert!(advice.contains("--listen 127.0.0.1:7421 --data data-3\n"), "{advice}");
+    let data = folder.path().canonicalize().unwrap().join("data").display().to_string();
+    assert!(advice.contains(&format!("--listen 127.0.0.2:7420 --data {data}-2\n")), "{advice}");
+    assert!(advice.contains(&format!("--listen 127.0.0.1:7421 --data {data}-3\n")), "{advice}");
+}
+
+#[test]
+fn broker_from_init_finds_its_data_from_any_directory_and_never_starts_empty() {
+    let Some(directory) = real_directory() else { return };
+    let folder = directory.path();
+    let address = reserve_address().to_string();
+    succeed_in(folder, &["init", &address]);
+    let profile = Profile::load(&folder.join("admin.profile")).unwrap();
+    let marker = folder.join("cluster/corelogd.toml.founded");
+
+    let broker = start_initialized(folder);
+    eventually(PATIENCE, || {
+        client(&profile, &address).admin().create_topic_if_missing("orders", 1)
+    });
+    eventually(PATIENCE, || fs::metadata(&marker));
+    drop(broker);
+
+    let broker = start_initialized_in(folder, &folder.join("cluster"));
+    eventually(PATIENCE, || client(&profile, &address).admin().describe_topic("orders"));
+    drop(broker);
+
+    fs::remove_dir_all(folder.join("data")).unwrap();
+    let output = corelogd(&folder.join("cluster/corelogd.toml")).envs(SMALL).output().unwrap();
+    let sentence = refusal(&output, FatalReason::Directory);
+    assert!(sentence.contains("corelogd.toml.founded shows that"), "{sentence}");
+
+    fs::remove_file(marker).unwrap();
+    let _broker = start_initialized(folder);
+    eventually(PATIENCE, || client(&profile, &address).admin().create_topic("orders", 1));
 }
 
 #[test]
@@ -224,6 +262,7 @@ fn renewed_certificate_reaches_new_connections_and_breaks_no_open_one() {
     let folder = directory.path();
     init::new_cluster(
         &["localhost".into()],
+        &[],
         &folder.join("cluster"),
         &folder.join("admin.profile"),
     )

@@ -248,6 +248,6 @@ fn two_survivors_of_four_brokers_have_all_lanes_together() {
     assert_eq!(count(&client, TOPIC), RECORDS + 60);
     client.admin().create_topic("later", 4).expect("the metadata has a quorum");
     for broker in brokers {
- broker.stop();
- }
+        broker.stop();
+    }
 }

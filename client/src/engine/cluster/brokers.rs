@@ -35,6 +35,9 @@ pub(crate) struct Cluster {
     brokers: Brokers,
     /// Id of the cluster that reported the list. Brokers of other clusters are rejected.
     pub id: Option<ClusterId>,
+    /// The [`TopicInfo::founding`] to which all known partition ids and positions belong. Brokers of another founding
+    /// reject this client.
+    pub founding: Option<u64>,
     /// The broker to which topic metadata requests are sent.
     pub metadata_broker: BrokerId,
     /// When a broker last replied `NoQuorum`. Cleared when another broker describes a topic.
@@ -114,6 +117,7 @@ impl Context {
     pub(crate) fn update_brokers(&mut self, connection: usize, info: &TopicInfo) -> bool {
         let Self { connections, cluster, topics, .. } = self;
         cluster.no_quorum_at = None;
+        cluster.founding.get_or_insert(info.founding);
         if info.brokers.places.is_empty() {
             return !cluster.is_known();
         }

@@ -352,7 +352,7 @@ impl Context {
     }
 
     /// Handles the cluster id from a broker's hello. If the id has changed, a standalone broker has come back with
-    /// different data. All topics are then refreshed, because the cached partition ids would refer to the wrong
+    /// restored data. All topics are then refreshed, because the cached partition ids would refer to the wrong
     /// partitions.
     pub(crate) fn on_cluster_greeted(&mut self, cluster: ClusterId) {
         if self.topics.cluster.replace(cluster).is_some_and(|former| former != cluster) {

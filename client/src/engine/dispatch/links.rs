@@ -120,6 +120,7 @@ impl<T> Engine<T> {
         }
         let hello = Hello {
             cluster: cx.cluster.id,
+            founding: cx.cluster.founding,
             incarnation,
             replaces,
             mechanism: login.mechanism().into(),

@@ -464,6 +464,7 @@ pub fn topic(name: &str, shards: &[u16]) -> TopicInfo {
         generation: 1,
         name_tag: NameTag::UNSTATED,
         delete_grace_ms: 0,
+        founding: 0,
         id: TopicId(1),
         name: name.into(),
         configs: Vec::new(),

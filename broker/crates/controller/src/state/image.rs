@@ -7,6 +7,7 @@
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
 //! first lanes u32 | cluster version u16 | replicas u8 (0: not set) | bytes per second of copies u64
+//! founding u64                                                   from cluster version 6 on
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
 //! for each lane: 0 u8, or 1 u8 (made for) or 2 u8 (given to) and a pool's name    only with pools
 //! count u32, count x (broker u32, incarnation u64, version u64, count u32, count x lane u32)    only with admissions

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use corelog_base::limits::CLUSTER_VERSION_0_7;
 use corelog_protocol::ids::{BrokerId, Epoch, LaneId, Position, TopicId};
 use corelog_protocol::message::{FailedPrecondition, LANES_MAX};
 use corelog_protocol::pool::PoolName;
@@ -16,7 +17,7 @@ use crate::lane::{
 };
 
 impl State {
-    pub(super) fn boot(&mut self, lanes: &[Arc<[LaneReplica]>]) -> Outcome {
+    pub(super) fn boot(&mut self, founding: u64, lanes: &[Arc<[LaneReplica]>]) -> Outcome {
         if !self.lanes.is_empty() {
             return Outcome::Invalid;
         }
@@ -25,6 +26,9 @@ impl State {
                 self.first_lanes = lanes.len() as u32;
                 let supported = self.brokers.iter().map(|broker| broker.cluster_version).min();
                 self.settings.version = supported.unwrap_or(self.settings.version);
+                if self.settings.version >= CLUSTER_VERSION_0_7 {
+                    self.settings.founding = founding;
+                }
                 Outcome::Done(TopicId(0))
             }
             refused => refused,

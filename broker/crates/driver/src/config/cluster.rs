@@ -1,6 +1,7 @@
 //! The `[cluster]` settings: the cluster's members, and this broker's role in it.
 
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 
 use corelog_base::io::time::Nanos;
 use corelog_base::limits::{
@@ -30,6 +31,8 @@ pub struct ClusterSettings {
     pub brokers: Vec<String>,
     /// Never start a new cluster, even if no listed broker has data. Only relevant on this broker's first startup.
     pub join: bool,
+    /// The file that records that the cluster exists. If empty, there is none. See [`super::Config::place_marker`].
+    pub marker: PathBuf,
     /// The `host:port` at which clients and other brokers reach this broker. If empty, the broker uses its entry in
     /// `brokers`. A standalone broker uses `listen` instead.
     pub advertise: String,
@@ -60,6 +63,7 @@ impl Default for ClusterSettings {
             broker: 0,
             brokers: Vec::new(),
             join: false,
+            marker: PathBuf::new(),
             advertise: String::new(),
             rack: String::new(),
             replicas: u32::from(REPLICAS_DEFAULT),

@@ -7,6 +7,7 @@ pub mod empty_start;
 pub mod fatal;
 pub(crate) mod housekeeping;
 pub mod log_queue;
+pub(crate) mod marker;
 pub mod monitor;
 pub(crate) mod periodic_thread;
 pub(crate) mod security;

@@ -21,8 +21,8 @@ use corelog_tuning::{Cgroup, Finding, HostFacts, Sizing, Topic, Wanted};
 use socket2::Socket;
 
 use super::fatal::FatalReason;
-use super::security;
 use super::start_error::StartError;
+use super::{marker, security};
 use crate::broker::{random_u128, should_pin};
 use crate::config::{Config, ConfigError};
 use crate::disk::directories::{
@@ -54,6 +54,8 @@ pub struct Prepared {
     pub(crate) directories: Directories,
     /// The metadata that `corelogd recover` left for the next startup, if any.
     pub(crate) recovered_metadata: Option<State>,
+    /// Whether this broker never forms a new cluster.
+    pub(crate) must_join: bool,
     pub(crate) addresses: BrokerAddresses,
     pub(crate) connection_limits: ConnectionLimits,
     pub(crate) keyring: Option<Arc<Keyring>>,
@@ -130,6 +132,8 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     if config.accepts_lost_files && !config.ignores_bucket {
         inspect::check_no_restore_point(&resources.directories)?;
     }
+    let must_join = marker::check(config, &resources.directories)?;
+    let is_empty = !has_identity(&resources.directories);
     let expected = Expected {
         cluster: config.cluster.cluster_id()?.map(ClusterId),
         number: config.cluster.broker,
@@ -150,6 +154,16 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
     for finding in warnings {
         tracing::warn!("{}", finding.sentence);
     }
+    if is_empty && config.cluster.join {
+        tracing::info!("no data, and `cluster.join` is set: waiting for a broker that has data");
+    } else if is_empty && must_join {
+        tracing::warn!(
+            "This broker has no data, but {} shows that its cluster exists, so it waits to copy the data from the \
+             other brokers. If they are all empty, mount their disks or run `corelogd restore`. To start an empty \
+             cluster instead, delete that file on all brokers, and restart them.",
+            config.cluster.marker.display()
+        );
+    }
     for name in &config.removed_settings {
         tracing::warn!("`{name}` no longer has any effect: remove this setting.");
     }
@@ -163,10 +177,16 @@ pub fn prepare(config: &Config) -> Result<Prepared, StartError> {
         identity,
         directories,
         recovered_metadata,
+        must_join,
         addresses,
         connection_limits,
         keyring,
     })
+}
+
+/// Whether a broker has ever started with one of these data directories.
+pub(super) fn has_identity(directories: &[PathBuf]) -> bool {
+    directories.iter().any(|path| path.join(identity::FILE).exists())
 }
 
 /// Acquires the broker's resources on this host. Also returns any warnings about the host.
@@ -187,7 +207,7 @@ fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
     }
     // A broker with existing data must start even if the disk is full. Otherwise its records could not be read, and
     // expired records would never be deleted.
-    let has_started = directories.iter().any(|path| path.join(identity::FILE).exists());
+    let has_started = has_identity(&directories);
     let may_be = |topic| has_started && topic == Topic::FreeSpace;
     let refusal = report.findings.iter().find(|finding| finding.refusal && !may_be(finding.topic));
     refuse_if(refusal)?;

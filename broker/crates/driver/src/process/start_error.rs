@@ -108,6 +108,11 @@ pub enum StartError {
     )]
     MetadataGone { path: PathBuf },
     #[error(
+        "Data directory {path} is empty, but {marker} shows that this broker has had data: mount its disk, correct \
+         `data`, or run `corelogd restore`. To start an empty cluster instead, delete that file."
+    )]
+    ClusterGone { path: PathBuf, marker: PathBuf },
+    #[error(
         "Data directory {path} is empty, and the disk that /etc/fstab lists for {mount_point} is \
          not mounted: mount it, or remove it from /etc/fstab."
     )]
@@ -170,6 +175,7 @@ impl StartError {
             }
             Self::IdentityDamaged { .. } => FatalReason::IdentityDamaged,
             Self::Directory { .. }
+            | Self::ClusterGone { .. }
             | Self::DataGone { .. }
             | Self::MetadataGone { .. }
             | Self::RecoveryUnfinished { .. }

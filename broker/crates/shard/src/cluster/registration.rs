@@ -10,7 +10,7 @@
 //! 4 → 1: record of 4      1 → 4: records of 2 and 3         3 → 4: snapshot and log      4 → 3: ack
 //! ```
 
-use corelog_base::limits::{CLUSTER_VERSION, CLUSTER_VERSION_0_5};
+use corelog_base::limits::{CLUSTER_VERSION, CLUSTER_VERSION_0_5, CLUSTER_VERSION_0_7};
 use corelog_controller::boot::boot_command;
 use corelog_controller::raft::RaftNode;
 use corelog_controller::{BrokerOptions, BrokerRecord, Change, Command, Outcome};
@@ -260,6 +260,9 @@ impl Controller {
             true => state.brokers().filter(is_first).collect(),
         };
         let replicas = usize::from(config.replicas_default);
-        Some(boot_command(&brokers, config.log.lanes_per_shard as u16, replicas))
+        let boot = boot_command(&brokers, config.log.lanes_per_shard as u16, replicas);
+        let are_all_new =
+            state.brokers().all(|broker| broker.cluster_version >= CLUSTER_VERSION_0_7);
+        Some(if are_all_new { boot.with_founding(config.life) } else { boot })
     }
 }

@@ -88,6 +88,7 @@ fn topic_info(
             NameTag::UNSTATED
         },
         delete_grace_ms: 0,
+        founding: view.state().settings().founding,
         id: topic.id,
         name: topic.name.to_string(),
         settings: WireSettings {

@@ -19,6 +19,35 @@ use crate::wire::session::{Greeting, Phase, Role, Session, Wait, label};
 
 const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 
+/// Checks that the client has reached the cluster and the broker that its offsets and partition ids belong to.
+fn check_destination(cx: &Cx<'_>, hello: &Hello) -> Result<(), Refusal> {
+    let state = cx.view.state();
+    let has_metadata = !state.lanes().is_empty();
+    if has_metadata && hello.founding.is_some_and(|founding| founding != state.settings().founding)
+    {
+        return Err(Refusal::new(
+            ErrorCode::WrongCluster,
+            "this is a new cluster, without the records that this client has seen: restart the client",
+        ));
+    }
+
+    // A client that knew another incarnation of this broker may hold offsets that never existed here.
+    let is_stranger = hello.cluster.is_some_and(|cluster| cluster != cx.config.cluster)
+        || hello.incarnation.is_some_and(|incarnation| incarnation != cx.config.incarnation);
+    if is_stranger {
+        return Err(Refusal::new(
+            ErrorCode::WrongCluster,
+            "the cluster id or the incarnation differs: look up the topics again",
+        ));
+    }
+
+    // An empty broker may be about to found a new cluster, and the connection would outlast that.
+    if !has_metadata && hello.founding.is_some() {
+        return Err(Refusal::new(ErrorCode::Recovering, "the broker has no metadata yet"));
+    }
+    Ok(())
+}
+
 /// The refusal for a hello that tries to replace a slow but live connection. This refusal carries no retry time, so
 /// clients can distinguish it from the refusal for a connection limit.
 const ONLY_SLOW: Refusal =
@@ -98,15 +127,7 @@ impl Greeter<'_> {
             refuse_and_close(cx, self.sessions, conn, ticket, REMOVED);
             return false;
         }
-        // A client that knew another incarnation of this broker may hold offsets that never existed here. The client
-        // must therefore look up its topics again.
-        let is_stranger = hello.cluster.is_some_and(|cluster| cluster != cx.config.cluster)
-            || hello.incarnation.is_some_and(|incarnation| incarnation != cx.config.incarnation);
-        if is_stranger {
-            let refusal = Refusal::new(
-                ErrorCode::WrongCluster,
-                "the cluster id or the incarnation differs: look up the topics again",
-            );
+        if let Err(refusal) = check_destination(cx, hello) {
             refuse_and_close(cx, self.sessions, conn, ticket, refusal);
             return false;
         }

@@ -13,7 +13,7 @@ mod transactions;
 use corelog_base::io::connection::{CertificateNames, Transport};
 use corelog_base::io::time::{Nanos, Wall};
 use corelog_kafka::codec::Uuid;
-use corelog_kafka::ids::uuid_of;
+use corelog_kafka::ids::{kafka_cluster, uuid_of};
 use corelog_kafka::message::Api;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Operation, Pattern, Principal, ResourceKind, Rule};
@@ -130,7 +130,8 @@ impl Scene {
     }
 
     fn uuid(&mut self, topic: &str) -> Uuid {
-        uuid_of(CLUSTER, self.world.describe(self.superuser, topic).id, 0)
+        let cluster = kafka_cluster(CLUSTER, self.world.nodes[0].shard.view().state());
+        uuid_of(cluster, self.world.describe(self.superuser, topic).id, 0)
     }
 
     /// The version of the metadata, and the ends of all logs.
