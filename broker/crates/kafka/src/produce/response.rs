@@ -64,10 +64,9 @@ impl OpenProduce {
     pub fn new(header: &RequestHeader, acks: i16, timeout_ms: i32, listener: ListenerName) -> Self {
         let durability = match acks {
             0 => Some(Durability::None),
-            // `acks=1` waits for an fsync. In Kafka the acknowledged batch is in the page cache, which
-            // survives a process crash. Here the batch would only be in process memory, so a crash would lose it.
-            1 => Some(Durability::LeaderDurable),
-            -1 => Some(Durability::QuorumDurable),
+            // `acks=1` is the default of some clients, so it must not lose a record when the leader changes. The
+            // followers fsync in parallel with the leader, which makes the quorum cheap.
+            1 | -1 => Some(Durability::QuorumDurable),
             _ => None,
         };
         Self {

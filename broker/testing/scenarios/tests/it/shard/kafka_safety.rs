@@ -82,6 +82,27 @@ fn response_waits_for_that_of_an_earlier_request() {
     assert_eq!(planted::with(Bug::KafkaAnswersOutOfOrder, run), [2, 1]);
 }
 
+/// Sarama's default is `acks=1`.
+#[test]
+fn leader_that_is_cut_off_does_not_acknowledge_a_batch_with_acks_1() {
+    let mut cluster = Cluster::with(&[1; 3], |config| config.log.lanes_per_shard = 1);
+    cluster.pass(SECONDS);
+    let topic = cluster.create_topic("orders", 3, None, MOMENT);
+    let index = topic.places.iter().position(|place| place.lane == LaneId(1)).unwrap() as i32;
+    let request = ProduceRequest { acks: 1, ..kafka_produce("orders", index, &batch("record", 1)) };
+    let client = cluster.world(0).connect_kafka(0);
+    let send = |cluster: &mut Cluster| {
+        cluster.world(0).kafka_ask(client, 9, 1, &request);
+        cluster.pass(SECONDS);
+        let (_, response) = cluster.world(0).kafka_take::<ProduceRequest>(client, 9).unwrap();
+        response.responses[0].partition_responses[0].error_code
+    };
+    assert_eq!(send(&mut cluster), KafkaError::NONE);
+
+    cluster.isolate(0);
+    assert_eq!(send(&mut cluster), KafkaError::REQUEST_TIMED_OUT);
+}
+
 /// Otherwise the retry of the first batch would count as a duplicate, although that batch was never stored.
 #[test]
 fn batch_behind_a_refused_first_batch_is_not_appended() {

@@ -22,7 +22,6 @@ use crate::kafka::records_of;
 use crate::trace::Violation;
 use crate::workload::topic_name;
 use crate::world::Cx;
-use crate::world::plan::Theme;
 
 const OPEN_REQUESTS_MAX: usize = 5;
 /// The mean interval between bursts is chosen so that this many bursts span the fault phase.
@@ -45,7 +44,7 @@ enum Mode {
     /// `acks=all`.
     Idempotent(ProducerId),
     /// `acks=1`.
-    LeaderAcks,
+    OneAck,
     /// `acks=0`.
     NoAcks,
 }
@@ -90,7 +89,7 @@ impl Producer {
     /// The first producer of a run is always idempotent.
     pub fn new(cx: &mut Cx, index: usize) -> Self {
         let mode = match cx.below(4) {
-            0 if index > 0 => Mode::LeaderAcks,
+            0 if index > 0 => Mode::OneAck,
             1 if index > 0 => Mode::NoAcks,
             _ => Mode::NeedsId { ask_at: Some(0) },
         };
@@ -158,7 +157,7 @@ impl Producer {
             // Without sequence numbers, batches stay in order only within one connection.
             let is_elsewhere =
                 |batch: &Batch| batch.flight.is_some_and(|flight| flight.node != leader);
-            let must_wait = self.mode == Mode::LeaderAcks && queue.batches.iter().any(is_elsewhere);
+            let must_wait = self.mode == Mode::OneAck && queue.batches.iter().any(is_elsewhere);
             if !must_wait && client.open_count(Route::Data(leader)) < OPEN_REQUESTS_MAX {
                 ready.entry(leader).or_default().push(*place);
             }
@@ -193,7 +192,7 @@ impl Producer {
             });
         let acks = match self.mode {
             Mode::NoAcks => 0,
-            Mode::LeaderAcks => 1,
+            Mode::OneAck => 1,
             _ => -1,
         };
         let request = ProduceRequest {
@@ -217,7 +216,7 @@ impl Producer {
             if self.mode == Mode::NoAcks {
                 // The producer cannot tell when a batch has arrived, so a leader change may reorder its records.
                 queue.batches[index].ids.iter().for_each(|id| cx.checks_mut().order.excuse(*id));
-                queue.deliver(cx, place, index, None, self.mode);
+                queue.deliver(cx, place, index, None);
             }
         }
     }
@@ -255,12 +254,8 @@ impl Producer {
                 None => (KafkaError::REQUEST_TIMED_OUT, -1),
             };
             match error {
-                KafkaError::NONE => {
-                    queue.deliver(cx, *place, index, Some(base_offset as u64), self.mode)
-                }
-                KafkaError::DUPLICATE_SEQUENCE_NUMBER => {
-                    queue.on_duplicate(cx, *place, index, self.mode)
-                }
+                KafkaError::NONE => queue.deliver(cx, *place, index, Some(base_offset as u64)),
+                KafkaError::DUPLICATE_SEQUENCE_NUMBER => queue.on_duplicate(cx, *place, index),
                 error => {
                     client.doubt_metadata(cx.now());
                     queue.on_error(cx, reply, index, error, self.mode);
@@ -299,37 +294,35 @@ impl Queue {
         batch
     }
 
+    /// Every acknowledgment promises a commit, also with `acks=1`.
     fn deliver(
         &mut self,
         cx: &mut Cx,
         place: PartitionRef,
         index: usize,
         base_offset: Option<u64>,
-        mode: Mode,
     ) {
         let batch = self.batches.remove(index).expect("it was in flight");
-        let is_committed = matches!(mode, Mode::Idempotent(_));
-        let must_stay = is_committed || cx.plan().brokers == 1 || cx.plan().theme == Theme::Calm;
         cx.count_many("Kafka records delivered", batch.ids.len() as u64);
         for (delta, id) in (0..).zip(&batch.ids) {
             let offset = base_offset.map(|base| base + delta);
-            let checked = cx.checks_mut().history.on_delivered(*id, place, offset, must_stay);
+            let checked = cx.checks_mut().history.on_delivered(*id, place, offset, true);
             cx.check(checked);
         }
-        if let Some(base) = base_offset.filter(|_| is_committed) {
+        if let Some(base) = base_offset {
             cx.checks_mut().history.on_committed(place, base + batch.ids.len() as u64);
         }
     }
 
     /// The Java client reports such a batch as delivered, without an offset, so it must have been on a disk.
-    fn on_duplicate(&mut self, cx: &mut Cx, place: PartitionRef, index: usize, mode: Mode) {
+    fn on_duplicate(&mut self, cx: &mut Cx, place: PartitionRef, index: usize) {
         let batch = &self.batches[index];
         if !cx.checks().disks.has_had_batch(&batch.bytes) {
             let text =
                 format!("{batch:?} is reported as a duplicate in {place:?}, and was never stored");
             cx.violated(Violation::new("I1", text));
         }
-        self.deliver(cx, place, index, None, mode);
+        self.deliver(cx, place, index, None);
     }
 
     fn on_error(
@@ -371,7 +364,7 @@ impl Queue {
                 later.is_behind_refused = true;
             }
         }
-        if mode == Mode::LeaderAcks {
+        if mode == Mode::OneAck {
             self.batches.remove(index).expect("it was in flight").fail(cx, is_refused);
         }
     }
