@@ -3,8 +3,7 @@
 //! Every refusal in this file is definite: the batch was not appended.
 //!
 //! A Kafka client is treated differently in the following ways, and in those described in `sequences`:
-//! - Its records, including compressed ones, are checked just before the append. A wrong maximum timestamp is
-//!   corrected.
+//! - Even its uncompressed records are checked just before the append. A wrong maximum timestamp is corrected.
 //! - A retry is recognized by sequence and record count alone, because some clients rebuild the batch.
 //! - Its batch is appended even if the lane has forgotten the producer, because some clients cannot recover from a
 //!   refusal. The exception is a batch that follows an unconfirmed batch on the same connection. If the later batch
@@ -374,7 +373,7 @@ impl ProduceHandler<'_> {
         new: &NewBatch,
     ) -> Result<(), NotAppended> {
         let NewBatch { produce, dialect, checked, batch, .. } = *new;
-        let CheckedBatch { record_count, producer, intent, is_transactional } = checked;
+        let CheckedBatch { record_count, producer, intent, is_transactional, .. } = checked;
 
         self.check_lane(cx, lane, new)?;
         self.check_move(cx, lane, new)?;
@@ -442,7 +441,7 @@ impl ProduceHandler<'_> {
         }
         let has_waiters = found.is_some_and(|found| found.has_consumers());
         let is_plain = dialect == Dialect::Native
-            && !produce.check_delays
+            && !(produce.check_delays || checked.is_compressed)
             && found.is_some_and(|found| found.rules().allows_plain_append(batch.len));
 
         if let Some(producer) = &producer {

@@ -1,7 +1,7 @@
 //! A batch on its way into a lane. It is checked once, by the shard that receives it.
 //!
 //! The result of the check travels with the batch, so if the batch is forwarded, the destination shard only has to
-//! reread the header. A Kafka client's records are checked later, in `inspection`.
+//! reread the header. Compressed records and those of a Kafka client are checked later, in `inspection`.
 
 use corelog_api::{Caller, Dialect};
 use corelog_base::account::Account;
@@ -9,7 +9,7 @@ use corelog_base::io::memory::Piece;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_log::ProducerInfo;
-use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchError, BatchView};
+use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchError, BatchView, Compression};
 use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::{Intent, Produce};
@@ -22,6 +22,7 @@ pub struct CheckedBatch {
     pub producer: Option<ProducerInfo>,
     pub intent: Intent,
     pub is_transactional: bool,
+    pub is_compressed: bool,
 }
 
 impl CheckedBatch {
@@ -89,6 +90,7 @@ impl CheckedBatch {
             producer,
             intent,
             is_transactional: header.flags.is_transactional(),
+            is_compressed: header.compression != Compression::None,
         }
     }
 
@@ -99,6 +101,7 @@ impl CheckedBatch {
             producer,
             intent,
             is_transactional: false,
+            is_compressed: false,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! A topic's rules for its batches, and the inspection that unpacks a batch and checks it against those rules.
 //!
 //! The shard that leads the partition inspects a batch just before the append. This avoids needlessly decompressing
-//! retries, forwarded batches, and batches that have to wait. An ordinary batch from a native client needs no
-//! inspection.
+//! retries, forwarded batches, and batches that have to wait. An uncompressed batch from a native client usually
+//! needs no inspection.
 //!
 //! A batch that is too costly for one step waits where it is while the helper thread unpacks a copy. The batch is then
 //! inspected again.
@@ -251,7 +251,7 @@ impl Inspector {
         let is_native = new.dialect == Dialect::Native;
 
         let must_open = match new.dialect {
-            Dialect::Native => new.produce.check_delays,
+            Dialect::Native => new.produce.check_delays || new.checked.is_compressed,
             // A maximum below the base timestamp is wrong, and the correct one can only be found in the records.
             Dialect::Kafka { check_compressed, .. } => {
                 check_compressed
@@ -297,7 +297,10 @@ impl Inspector {
 
         // A native client's batch is never patched. Patching would change the checksum, which is used to recognize a
         // retry.
-        let needs_patch = !is_native && summary.max_timestamp != header.max_timestamp;
+        let needs_patch = summary.max_timestamp != header.max_timestamp;
+        if needs_patch && is_native {
+            return Err(INVALID_RECORDS);
+        }
         Ok(Inspected::Valid { corrected_max: needs_patch.then_some(summary.max_timestamp) })
     }
 

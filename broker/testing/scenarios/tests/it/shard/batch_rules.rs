@@ -191,7 +191,14 @@ fn invalid_compressed_records_are_refused_unless_the_check_is_switched_off() {
     let bomb = pack_batch(Compression::Zstd, batch_of_len(UNPACKED_BYTES_MAX + 1_000));
 
     let mut world = World::new(1);
-    create(&mut world, &[]);
+    let partition = create(&mut world, &[]);
+    let wrong_maximum = pack_batch(Compression::Lz4, with_max_timestamp(valid.clone(), 5));
+    for invalid in [&garbage, &miscounted, &wrong_maximum] {
+        let refused = produce_native(&mut world, partition, invalid);
+        assert_eq!(refused.offset(), Err(ErrorCode::InvalidBatch));
+    }
+    let refused = produce_native(&mut world, partition, &bomb);
+    assert_eq!(refused.offset(), Err(ErrorCode::BatchTooLarge));
     assert_eq!(produce_kafka(&mut world, 0, &garbage), Err(KafkaError::INVALID_RECORD));
     assert_eq!(produce_kafka(&mut world, 0, &miscounted), Err(KafkaError::INVALID_RECORD));
     assert_eq!(produce_kafka(&mut world, 0, &bomb), Err(KafkaError::MESSAGE_TOO_LARGE));
