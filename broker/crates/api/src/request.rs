@@ -49,10 +49,9 @@ pub enum Dialect {
     Kafka {
         /// Whether a compressed batch is decompressed and validated.
         check_compressed: bool,
-        /// True if the same connection has sent an earlier batch for this producer and partition, and that batch is
-        /// pending or was rejected. In that case, a lane that has not seen this producer yet must not accept this batch
-        /// as the producer's first.
-        follows_unconfirmed: bool,
+        /// True if the producer may have an earlier batch for this partition that is not stored yet. In that case, a
+        /// lane that does not know the producer must not accept this batch as the producer's first.
+        may_lack_predecessor: bool,
         /// Whether a transactional batch may add its lane to the transaction, as in version 2 of Kafka's transaction
         /// protocol.
         may_join: bool,

@@ -42,11 +42,11 @@ const ZSTD_FROM: i16 = 7;
 /// The first version in which a batch implicitly adds its partition to the transaction (KIP-890).
 const JOINS_FROM: i16 = 12;
 
-/// The error for a batch that follows a rejected batch from the same producer. Every client retries on this error and
+/// The error for a batch whose predecessor is missing, but may still come. Every client retries on this error and
 /// assumes that the batch was not stored.
-const BEHIND_REFUSED_BATCH: BatchRefusal = BatchRefusal::new(
+const PREDECESSOR_MISSING: BatchRefusal = BatchRefusal::new(
     KafkaError::NOT_ENOUGH_REPLICAS,
-    "an earlier batch of this producer was refused: send both again; nothing was appended",
+    "an earlier batch of this producer has not been stored here: send both again; nothing was appended",
 );
 
 #[derive(Debug, Default)]
@@ -71,6 +71,8 @@ struct Arriving {
     stream: Stream,
     /// The topic of the partitions that come next.
     topic: Result<Arc<Topic>, KafkaError>,
+    /// Whether another node may have led that topic's partitions.
+    may_change_leader: bool,
     /// The most recently started partition.
     partition: NamedPartition,
     /// The error for the current partition's batch, if the batch has already been rejected. In that case only the batch
@@ -84,7 +86,7 @@ struct CurrentBatch {
     partition: PartitionId,
     /// The batch header, or `None` if it is invalid.
     header: Option<BatchHeader>,
-    follows_unconfirmed: bool,
+    may_lack_predecessor: bool,
 }
 
 /// The next part of an incoming request.
@@ -119,6 +121,7 @@ impl Produces {
         self.arriving = Some(Arriving {
             stream: Stream::new(request_bytes),
             topic,
+            may_change_leader: false,
             partition: NamedPartition::default(),
             refused_with: None,
         });
@@ -211,6 +214,8 @@ impl Produces {
                         ids::topic_by_uuid(shard.view, shard.identity.cluster, *id, may_write)
                     }
                 };
+                arriving.may_change_leader = shard.view.state().brokers().nth(1).is_some()
+                    || topic.is_ok_and(|topic| !topic.other_lanes.is_empty());
                 arriving.topic = topic.cloned();
                 arriving.partition = NamedPartition::first_of(&name);
                 self.extend_last(|request| request.add_topic(name));
@@ -271,7 +276,11 @@ impl Produces {
         let arriving = self.arriving.as_mut().expect("a request has begun");
         arriving.refused_with = None;
         if let Some(header) = header_of(start)
-            && let Some(batch) = self.unconfirmed.on_received(arriving.partition, &header)
+            && let Some(batch) = self.unconfirmed.on_received(
+                arriving.partition,
+                &header,
+                arriving.may_change_leader,
+            )
         {
             self.unconfirmed.on_refused(batch, error);
         }
@@ -280,7 +289,7 @@ impl Produces {
     }
 
     fn read_batch(&mut self, batch: &[u8], shard: &Surroundings<'_>) -> ProduceStep {
-        let CurrentBatch { number, partition, header, follows_unconfirmed } =
+        let CurrentBatch { number, partition, header, may_lack_predecessor } =
             self.note_batch(batch);
         let request = self.open.back().expect("its head was read");
         let (version, timeout_ms) = (request.version(), request.timeout_ms());
@@ -296,7 +305,7 @@ impl Produces {
             header: Produce { timeout_ms, ..Produce::new(partition, durability) },
             dialect: Dialect::Kafka {
                 check_compressed,
-                follows_unconfirmed,
+                may_lack_predecessor,
                 may_join: version >= JOINS_FROM,
             },
             range: PREFIX_BYTES..batch.len(),
@@ -309,19 +318,21 @@ impl Produces {
         let (part_number, part) = self.open.back_mut().expect("its head was read").last_part();
         // The handler rejects an invalid header and gives the exact reason.
         let header = header_of(start);
-        let named = self.arriving.as_ref().expect("a request has begun").partition;
+        let &Arriving { partition: named, may_change_leader, .. } =
+            self.arriving.as_ref().expect("a request has begun");
 
         // Record the batch only once. A batch that has to wait for its lane is read again, and the second read would
         // otherwise look like a retry by the producer.
         if part.sequenced.is_none() {
-            part.sequenced = header.and_then(|header| self.unconfirmed.on_received(named, &header));
+            part.sequenced = header
+                .and_then(|header| self.unconfirmed.on_received(named, &header, may_change_leader));
         }
-        let follows_unconfirmed = part.sequenced.is_some_and(|batch| batch.follows_unconfirmed);
+        let may_lack_predecessor = part.sequenced.is_some_and(|batch| batch.may_lack_predecessor);
         CurrentBatch {
             number: u64::from(request_number) << 32 | part_number as u64,
             partition: part.partition.id,
             header,
-            follows_unconfirmed,
+            may_lack_predecessor,
         }
     }
 
@@ -345,20 +356,14 @@ impl Produces {
     pub fn on_result(&mut self, number: u64, result: Result<Reply, Refusal>, view: &View) {
         let result = match result {
             Ok(Reply::KeysMissing(records)) => Err(BatchRefusal { records, ..KEY_REQUIRED.into() }),
-            Err(Refusal { code: ErrorCode::OutOfOrder | ErrorCode::UnknownProducer, .. })
-                if self.awaits_retry(number) =>
-            {
-                Err(BEHIND_REFUSED_BATCH)
+            Err(gap @ Refusal { code: ErrorCode::OutOfOrder | ErrorCode::UnknownProducer, .. }) => {
+                let batch = self.open[self.index_of(number)].part(number as u32 as usize).sequenced;
+                let may_close = batch.is_some_and(|batch| self.unconfirmed.on_gap(batch));
+                Err(if may_close { PREDECESSOR_MISSING } else { gap.into() })
             }
             result => result.map_err(BatchRefusal::from),
         };
         self.enter_result(number, result, view);
-    }
-
-    /// Whether this batch follows a rejected one that its producer will retry.
-    fn awaits_retry(&self, number: u64) -> bool {
-        let part = self.open[self.index_of(number)].part(number as u32 as usize);
-        part.sequenced.is_some_and(|batch| self.unconfirmed.awaits_retry(batch))
     }
 
     /// The index in `open` of the request that contains this batch.

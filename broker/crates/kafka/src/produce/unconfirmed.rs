@@ -11,9 +11,13 @@
 //!   `OUT_OF_ORDER_SEQUENCE_NUMBER` by bumping its epoch, and then duplicates its unacknowledged batches on all
 //!   partitions. So such a batch gets a retriable error instead.
 //!
+//! The earlier batch may also have gone to a former leader, so that no connection of this broker has seen it. The first
+//! batch of a run therefore gets the retriable error too, but only once. Clients retry a partition's batches in order,
+//! after all their attempts have ended. So if the next run begins with the same batch, no earlier batch is left: the
+//! gap is permanent, or the lane has never known the producer.
+//!
 //! A run can be out of date, because the producer may have stored the rejected batch through another broker in the
-//! meantime. The later batch is then rejected unnecessarily, but only once: the producer retries it, and the retry
-//! starts a new run.
+//! meantime. The later batch is then rejected unnecessarily, but the producer's retry starts a new run.
 
 use std::collections::BTreeMap;
 
@@ -42,8 +46,8 @@ pub(super) struct Sequenced {
     key: (NamedPartition, ProducerId),
     position: Position,
     has_one_record: bool,
-    /// The batch is not the first one of its run.
-    pub follows_unconfirmed: bool,
+    /// The producer may have an earlier batch that is not stored yet.
+    pub may_lack_predecessor: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,6 +63,8 @@ struct Run {
     /// Whether the latest error makes producers abandon the batch instead of retrying it. The sequence gap is then
     /// permanent, so later batches must get the out-of-order error.
     has_given_up: bool,
+    /// Whether the first batch has been sent back because its predecessor is missing.
+    was_sent_back: bool,
 }
 
 /// The runs of one connection, by partition and producer.
@@ -85,36 +91,47 @@ impl Position {
 
 impl Unconfirmed {
     /// Records the arrival of a batch. Call this once per batch. Returns `None` if the batch has no producer id.
+    /// `may_change_leader` is false if all of the partition's batches go to one node.
     pub fn on_received(
         &mut self,
         partition: NamedPartition,
         header: &BatchHeader,
+        may_change_leader: bool,
     ) -> Option<Sequenced> {
         if header.producer_id == ProducerId::NONE {
             return None;
         }
         let key = (partition, header.producer_id);
         let position = Position { epoch: header.producer_epoch, sequence: header.base_sequence };
-        let follows_unconfirmed = self.extend_run(key, position);
+        let may_lack_predecessor = self.extend_run(key, position, may_change_leader);
         Some(Sequenced {
             key,
             position,
             has_one_record: header.record_count == 1,
-            follows_unconfirmed,
+            may_lack_predecessor,
         })
     }
 
-    /// Returns false if the batch begins a new run.
-    fn extend_run(&mut self, key: (NamedPartition, ProducerId), position: Position) -> bool {
-        let new = || Run { first: position, newest: position, has_given_up: false };
-        let run = self.0.entry(key).or_insert_with(new);
-        let follows = position.is_later_than(run.newest);
-        if follows {
+    /// Adds a batch to its run, or begins a new run. Returns whether the batch may lack its predecessor.
+    fn extend_run(
+        &mut self,
+        key: (NamedPartition, ProducerId),
+        position: Position,
+        may_change_leader: bool,
+    ) -> bool {
+        let new = |was_sent_back| Run {
+            first: position,
+            newest: position,
+            has_given_up: false,
+            was_sent_back,
+        };
+        let run = self.0.entry(key).or_insert_with(|| new(false));
+        if position.is_later_than(run.newest) {
             run.newest = position;
-        } else {
-            *run = new();
+            return true;
         }
-        follows
+        *run = new(run.was_sent_back && run.first == position);
+        may_change_leader && position.sequence != 0 && !run.was_sent_back
     }
 
     /// Called when the lane has stored this batch. The lane now knows the producer and detects sequence gaps itself.
@@ -124,9 +141,13 @@ impl Unconfirmed {
         }
     }
 
-    /// Whether the producer will fill a sequence gap before this batch by retrying an earlier batch.
-    pub fn awaits_retry(&self, batch: Sequenced) -> bool {
-        batch.follows_unconfirmed && self.0.get(&batch.key).is_some_and(|run| !run.has_given_up)
+    /// Called when the lane lacks this batch's predecessor. Returns whether the producer may still send that one, in
+    /// which case the batch must get a retriable error.
+    pub fn on_gap(&mut self, batch: Sequenced) -> bool {
+        let run = self.0.get_mut(&batch.key).filter(|_| batch.may_lack_predecessor);
+        let Some(run) = run.filter(|run| !run.has_given_up) else { return false };
+        run.was_sent_back |= run.first == batch.position;
+        true
     }
 
     /// Called when a batch is rejected and the client gets this error.
@@ -173,21 +194,21 @@ mod tests {
     fn receive(unconfirmed: &mut Unconfirmed, epoch: u16, sequence: u32) -> Sequenced {
         let (key, position) =
             ((NamedPartition::default(), ProducerId(1)), Position { epoch, sequence });
-        let follows_unconfirmed = unconfirmed.extend_run(key, position);
-        Sequenced { key, position, has_one_record: true, follows_unconfirmed }
+        let may_lack_predecessor = unconfirmed.extend_run(key, position, false);
+        Sequenced { key, position, has_one_record: true, may_lack_predecessor }
     }
 
     #[test]
     fn later_batches_follow_a_refused_one_until_its_retry_is_stored() {
         let runs = &mut Unconfirmed::default();
-        assert!(!receive(runs, 0, SEQUENCE_MAX).follows_unconfirmed);
-        assert!(receive(runs, 0, 4).follows_unconfirmed, "the sequence has wrapped around");
+        assert!(!receive(runs, 0, SEQUENCE_MAX).may_lack_predecessor);
+        assert!(receive(runs, 0, 4).may_lack_predecessor, "the sequence has wrapped around");
 
         let retry = receive(runs, 0, SEQUENCE_MAX);
-        assert!(!retry.follows_unconfirmed);
+        assert!(!retry.may_lack_predecessor);
         runs.on_stored(retry);
         assert_eq!(runs.held_bytes(), 0);
-        assert!(!receive(runs, 0, 4).follows_unconfirmed);
+        assert!(!receive(runs, 0, 4).may_lack_predecessor);
     }
 
     #[test]
@@ -198,7 +219,7 @@ mod tests {
         runs.on_stored(stored);
 
         let behind = receive(runs, 0, 2);
-        assert!(runs.awaits_retry(behind));
+        assert!(runs.on_gap(behind));
     }
 
     #[test]
@@ -206,15 +227,15 @@ mod tests {
         let runs = &mut Unconfirmed::default();
         let [_, invalid, behind] = [0, 1, 2].map(|sequence| receive(runs, 0, sequence));
         runs.on_refused(invalid, KafkaError::INVALID_RECORD);
-        assert!(!runs.awaits_retry(behind));
+        assert!(!runs.on_gap(behind));
     }
 
     #[test]
     fn new_epoch_starts_afresh_and_is_not_confirmed_by_a_batch_of_the_old_one() {
         let runs = &mut Unconfirmed::default();
         let old = receive(runs, 0, 0);
-        assert!(!receive(runs, 1, 5).follows_unconfirmed);
+        assert!(!receive(runs, 1, 5).may_lack_predecessor);
         runs.on_stored(old);
-        assert!(receive(runs, 1, 6).follows_unconfirmed);
+        assert!(receive(runs, 1, 6).may_lack_predecessor);
     }
 }

@@ -6,8 +6,8 @@
 //! - Even its uncompressed records are checked just before the append. A wrong maximum timestamp is corrected.
 //! - A retry is recognized by sequence and record count alone, because some clients rebuild the batch.
 //! - Its batch is appended even if the lane has forgotten the producer, because some clients cannot recover from a
-//!   refusal. The exception is a batch that follows an unconfirmed batch on the same connection. If the later batch
-//!   were appended, the unconfirmed one could never be stored.
+//!   refusal. The exception is a batch that may have overtaken an earlier one (`kafka/src/produce/unconfirmed.rs`). If
+//!   the later batch were appended, the earlier one could never be stored.
 
 use corelog_api::refusal::{INTERNAL_TOPIC, MOVING, NOT_LEADER, OVERLOADED, UNKNOWN_PARTITION};
 use corelog_api::{
@@ -399,13 +399,8 @@ impl ProduceHandler<'_> {
             match deduplicate(self.lanes[lane].log(), producer, new) {
                 DedupResult::New => {}
                 result
-                    if let Some(refusal) = sequences::kafka_refusal(
-                        cx,
-                        &self.lanes[lane],
-                        self.partitions,
-                        new,
-                        result,
-                    ) =>
+                    if let Some(refusal) =
+                        sequences::kafka_refusal(self.lanes[lane].log(), new, result) =>
                 {
                     return Err(refusal.into());
                 }

@@ -1,27 +1,11 @@
 //! Deduplicates batches by producer sequence, with the rules of each dialect.
 
-use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Dialect, Refusal};
-use corelog_base::io::time::Nanos;
 use corelog_base::limits::PRODUCERS_MAX;
 use corelog_log::{DedupResult, Log, ProducerInfo};
 use corelog_protocol::ErrorCode;
 
-use crate::Cx;
 use crate::lanes::batch::NewBatch;
-use crate::lanes::lane::Lane;
-use crate::lanes::partitions::Partitions;
-
-/// How long a producer may wait for a reply from a former leader. librdkafka's `socket.timeout.ms` is one minute.
-const GAP_RETRY_WINDOW: Nanos = Nanos::from_secs(75);
-/// Replaces `GAP_RETRY_WINDOW` for a producer that the lane does not know. This window is short because the lane may
-/// simply have forgotten the producer, in which case waiting does not help.
-const FIRST_BATCH_WINDOW: Nanos = Nanos::from_secs(5);
-
-const GAP_AFTER_LEADER_CHANGE: Refusal = Refusal {
-    message: "an earlier batch of this producer has not reached the new leader: send both again; nothing was appended",
-    ..OVERLOADED
-};
 
 const OF_ENDED_TRANSACTION: Refusal = Refusal::new(
     ErrorCode::InvalidTransactionState,
@@ -47,51 +31,23 @@ pub(super) fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) ->
 /// Whether a batch from an unknown producer is appended regardless of its sequence. Some Kafka clients cannot recover
 /// from a refusal.
 pub(super) fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> bool {
-    let Dialect::Kafka { follows_unconfirmed, may_join, .. } = new.dialect else { return false };
+    let Dialect::Kafka { may_lack_predecessor, may_join, .. } = new.dialect else { return false };
     // In version 2 of Kafka's transaction protocol, every transaction starts at sequence 0. If this batch has a
     // different sequence, it must have overtaken an earlier batch that a former leader refused.
     let has_overtaken = new.checked.is_transactional && may_join && producer.sequence != 0;
-    !follows_unconfirmed && !has_overtaken
+    !may_lack_predecessor && !has_overtaken
 }
 
 /// Replaces a reply that would cause a Kafka client to lose or duplicate a record.
 #[cold]
-pub(super) fn kafka_refusal(
-    cx: &Cx<'_>,
-    lane: &Lane,
-    partitions: &Partitions,
-    new: &NewBatch,
-    result: DedupResult,
-) -> Option<Refusal> {
-    let Dialect::Kafka { follows_unconfirmed, .. } = new.dialect else { return None };
-    let batch = new.checked.producer?;
-
-    let has_moved_within =
-        |window| partitions.has_moved_within(batch.partition, window, cx.now.monotonic);
-
-    // The former leader may still have the missing batch. If we reported a gap, librdkafka would bump its epoch and
-    // resend its unacknowledged batches. If this batch follows an unconfirmed batch, the connection's
-    // `Unconfirmed::awaits_retry` picks the error.
-    let may_lack_first = result == DedupResult::Unknown
-        && batch.sequence != 0
-        && !new.checked.is_transactional
-        && (lane.is_replicated() || has_moved_within(FIRST_BATCH_WINDOW));
-    if result == DedupResult::Gap || may_lack_first {
-        let window = if may_lack_first { FIRST_BATCH_WINDOW } else { GAP_RETRY_WINDOW };
-        let is_leader_new =
-            lane.leader().is_some_and(|leader| cx.now.monotonic < leader.appointed_at() + window)
-                || has_moved_within(window);
-        return (is_leader_new && !follows_unconfirmed).then_some(GAP_AFTER_LEADER_CHANGE);
-    }
+pub(super) fn kafka_refusal(log: &Log, new: &NewBatch, result: DedupResult) -> Option<Refusal> {
+    let batch = new.checked.producer.filter(|_| new.dialect != Dialect::Native)?;
 
     // After an abort, librdkafka reuses an unacknowledged batch's sequence for other records. A batch can therefore be
     // a retry only if the stored batch belongs to the open transaction. Storing this batch as a new one would be wrong
     // too, because it may be a late copy of the aborted batch.
-    let open = lane
-        .log()
-        .transactions()
-        .get(batch.producer)
-        .filter(|transaction| transaction.outcome.is_none());
+    let open =
+        log.transactions().get(batch.producer).filter(|transaction| transaction.outcome.is_none());
     let first_open = open.and_then(|transaction| transaction.first_offset(batch.partition));
     let is_of_ended = match result {
         DedupResult::Duplicate(known) => first_open.is_none_or(|first| known.base_offset < first),

@@ -16,7 +16,7 @@ use corelog_replica::Traffic;
 use super::inspection::BatchRules;
 use crate::LaneIndex;
 
-/// How long a shard remembers a partition's move. It must cover the windows in `data/sequences.rs`.
+/// How long a shard remembers a partition's move. It must outlast the requests that began before the move.
 const MOVE_REMEMBERED_FOR: Nanos = Nanos::from_secs(120);
 
 const PAGE: usize = 256;

@@ -475,8 +475,7 @@ fn queue_delivers_a_record_with_300_000_headers() {
 fn largest_batch_reaches_followers_consumers_and_queues_and_its_retry_is_known_after_a_failover() {
     let second = Nanos::from_secs(1);
     let mut cluster = Cluster::with(&[1, 1, 1], |config| config.log.lanes_per_shard = 1);
-    // A new leader would first wait for the earlier batches of this producer.
-    cluster.pass(Nanos::from_secs(8));
+    cluster.pass(Nanos::from_secs(3));
     let limit = BODY_BYTES_HARD.to_string();
     let places =
         created(&cluster.call(0, &creation(3, &[("max.message.bytes", &limit)]), second)).places;
@@ -484,7 +483,7 @@ fn largest_batch_reaches_followers_consumers_and_queues_and_its_retry_is_known_a
     let index = places.iter().position(|place| place.lane == LaneId(1)).unwrap();
     let partition = places[index].partition;
     let mut largest = batch_of_len(BODY_BYTES_HARD - PREFIX_BYTES);
-    set_producer(&mut largest, ProducerId(7), 0, 40);
+    set_producer(&mut largest, ProducerId(7), 0, 0);
     let produce_at = |cluster: &mut Cluster, broker| {
         let client = send_kafka(cluster.world(broker), index, &largest);
         cluster.pass(second);

@@ -301,10 +301,7 @@ fn second_batch_of_a_version_2_transaction_cannot_overtake_the_first() {
         kafka.scene.kafka_call(leader, PRODUCE_V2, &request).responses[0].partition_responses[0]
             .error_code
     });
-    assert_eq!(
-        errors,
-        [KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER, KafkaError::NONE, KafkaError::NONE]
-    );
+    assert_eq!(errors, [KafkaError::NOT_ENOUGH_REPLICAS, KafkaError::NONE, KafkaError::NONE]);
 }
 
 /// librdkafka aborts although its AddPartitionsToTxn was lost, and fails fatally with `INVALID_TXN_STATE`.
@@ -363,15 +360,33 @@ fn batch_is_no_duplicate_of_an_aborted_one() {
     assert_eq!(kafka.send_batch(&batch), KafkaError::INVALID_TXN_STATE);
 }
 
-/// The missing batch went to a former leader, so none of the current leader's connections has seen it.
+/// The missing batch went to a former leader, so none of the current leader's connections has seen it. A producer with
+/// old metadata can do that at any time after the leader change.
 #[test]
-fn gap_is_retriable_while_the_leader_is_new() {
+fn batch_that_has_overtaken_an_earlier_one_is_sent_back_however_old_the_leader_is() {
     let mut kafka = Kafka::new();
+    kafka.scene.pass(Nanos::from_secs(80));
     let send = |kafka: &mut Kafka, sequence| kafka.send_batch(&batch_of((7, 0, sequence), "x", 1));
     let (stored, try_again) = (KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS);
     let errors = [1, 0, 2, 2, 1, 2].map(|sequence| send(&mut kafka, sequence));
     assert_eq!(errors, [try_again, stored, try_again, try_again, stored, stored]);
+}
 
-    kafka.scene.pass(Nanos::from_secs(75));
-    assert_eq!(send(&mut kafka, 4), KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
+/// librdkafka skips the sequence of a batch that has timed out in an aborted transaction.
+#[test]
+fn new_leader_reports_a_gap_as_soon_as_the_producer_repeats_the_batch_behind_it() {
+    let mut kafka = Kafka::new();
+    let leader = kafka.scene.connect_kafka(1);
+    let mut send = |producer, sequence| {
+        let request = kafka_produce("t", kafka.index, &batch_of((producer, 0, sequence), "x", 1));
+        let response = kafka.scene.kafka_call(leader, PRODUCE_V1, &request);
+        response.responses[0].partition_responses[0].error_code
+    };
+    let (stored, try_again) = (KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS);
+    let gap = KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER;
+    let errors = [0, 2, 3, 2, 3].map(|sequence| send(7, sequence));
+    assert_eq!(errors, [stored, try_again, try_again, gap, gap]);
+
+    // This producer has written to a former topic of the same name.
+    assert_eq!([500, 500].map(|sequence| send(8, sequence)), [try_again, stored]);
 }
