@@ -36,7 +36,7 @@ impl ProducerInfo {
         })
     }
 
-    /// Returns a copy without the checksum, so that a retry is recognized by its sequence and record count alone.
+    /// Returns a copy without the checksum, so that the producer table compares only the sequence and the record count.
     #[must_use]
     pub fn without_crc(self) -> Self {
         Self { crc: ANY_CRC, ..self }

@@ -97,6 +97,7 @@ impl ProduceHandler<'_> {
                 self.inspector.offload(cx, lane, payer.account(), new);
                 return Attempt::WaitsForInspection;
             }
+            Err(NotAppended::Parked) => return Attempt::WaitsForInspection,
             Err(NotAppended::NeedsJoin) => {
                 unreachable!("transactional batches have a queue of their own")
             }

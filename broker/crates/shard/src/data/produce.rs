@@ -4,7 +4,7 @@
 //!
 //! A Kafka client is treated differently in the following ways, and in those described in `sequences`:
 //! - Even its uncompressed records are checked just before the append. A wrong maximum timestamp is corrected.
-//! - A retry is recognized by sequence and record count alone, because some clients rebuild the batch.
+//! - A retry is recognized by its records and not by its checksum, because some clients rebuild the batch.
 //! - Its batch is appended even if the lane has forgotten the producer, because some clients cannot recover from a
 //!   refusal. The exception is a batch that may have overtaken an earlier one (`kafka/src/produce/unconfirmed.rs`). If
 //!   the later batch were appended, the earlier one could never be stored.
@@ -29,7 +29,7 @@ use corelog_replica::Leader;
 
 use super::fence::check_conditional;
 use super::fetch::Fetches;
-use super::sequences::{self, deduplicate, may_begin_anywhere};
+use super::sequences::{self, may_begin_anywhere};
 use super::transactions::{Participants, open_transaction, require_room};
 use crate::hosted::groups::Groups;
 use crate::hosted::queues::Queues;
@@ -55,6 +55,8 @@ pub(super) enum NotAppended {
     Wait,
     /// The caller must ask the helper thread to inspect the batch, and then retry.
     Costly,
+    /// The batch stays where it is, like a costly one, until its lane wakes it.
+    Parked,
     /// The batch is new, and its transaction is not open in the lane.
     NeedsJoin,
     Refused(Refusal),
@@ -123,7 +125,7 @@ impl ProduceHandler<'_> {
             Ok(()) | Err(NotAppended::Answered) => {}
             Err(NotAppended::Refused(refusal)) => self.connections.refuse(cx, caller, refusal),
             Err(NotAppended::NeedsJoin) => unreachable!("`on_transactional` has queued it"),
-            Err(NotAppended::Costly) => return Flow::Wait(Wait::Inspection),
+            Err(NotAppended::Costly | NotAppended::Parked) => return Flow::Wait(Wait::Inspection),
             Err(NotAppended::Wait) => {
                 // The frame stays in the session's buffer until the log has space.
                 cx.counters.lane_busy += u64::from(self.lanes[lane].is_busy());
@@ -384,9 +386,6 @@ impl ProduceHandler<'_> {
         }
 
         let is_query = intent == Intent::Query;
-        let found = self.partitions.get(produce.partition);
-        let partition_at = found.map_or(0, |found| found.log_index());
-
         let mut is_producer_unknown = false;
         let open = producer
             .and_then(|producer| open_number(self.lanes[lane].log(), &producer, &new.sender));
@@ -396,14 +395,8 @@ impl ProduceHandler<'_> {
             && new.caller == Caller::Broker
             && matches!(open, Some(TransactionNumber::Atomic(_)));
         if let Some(producer) = producer.as_ref().filter(|_| !is_atomic) {
-            match deduplicate(self.lanes[lane].log(), producer, new) {
+            match self.check_sequence(cx, lane, producer, new)? {
                 DedupResult::New => {}
-                result
-                    if let Some(refusal) =
-                        sequences::kafka_refusal(self.lanes[lane].log(), new, result) =>
-                {
-                    return Err(refusal.into());
-                }
                 DedupResult::Duplicate(known) => {
                     cx.counters.batches_duplicate += 1;
                     self.acknowledge_duplicate(cx, lane, new, &known);
@@ -434,6 +427,8 @@ impl ProduceHandler<'_> {
         {
             return self.fence(cx, lane, new);
         }
+        let found = self.partitions.get(produce.partition);
+        let partition_at = found.map_or(0, |found| found.log_index());
         let has_waiters = found.is_some_and(|found| found.has_consumers());
         let is_plain = dialect == Dialect::Native
             && !(produce.check_delays || checked.is_compressed)

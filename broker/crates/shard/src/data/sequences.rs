@@ -1,19 +1,90 @@
 //! Deduplicates batches by producer sequence, with the rules of each dialect.
 
+use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Dialect, Refusal};
 use corelog_base::limits::PRODUCERS_MAX;
 use corelog_log::{DedupResult, Log, ProducerInfo};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::produce::Intent;
 
+use super::produce::{NotAppended, ProduceHandler};
 use crate::lanes::batch::NewBatch;
+use crate::lanes::retries::Verdict;
+use crate::{Cx, LaneIndex};
 
 const OF_ENDED_TRANSACTION: Refusal = Refusal::new(
     ErrorCode::InvalidTransactionState,
     "an ended transaction has used this sequence: abort, and continue in a new epoch; nothing was appended",
 );
 
+const ORIGINAL_NOT_READABLE: Refusal = Refusal {
+    message: "the batch cannot be compared yet with the stored one of the same sequence: send it again; nothing was \
+              appended",
+    ..OVERLOADED
+};
+
+impl ProduceHandler<'_> {
+    /// Finds out how a batch relates to its producer's earlier ones.
+    #[inline(always)]
+    pub(super) fn check_sequence(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        producer: &ProducerInfo,
+        new: &NewBatch,
+    ) -> Result<DedupResult, NotAppended> {
+        match deduplicate(self.lanes[lane].log(), producer, new) {
+            DedupResult::New => Ok(DedupResult::New),
+            result => self.review_sequence(cx, lane, producer, new, result),
+        }
+    }
+
+    /// Corrects the producer table's result where it would lose or duplicate a record.
+    #[cold]
+    fn review_sequence(
+        &mut self,
+        cx: &mut Cx<'_>,
+        lane: LaneIndex,
+        producer: &ProducerInfo,
+        new: &NewBatch,
+        result: DedupResult,
+    ) -> Result<DedupResult, NotAppended> {
+        let is_native = new.dialect == Dialect::Native;
+        if !is_native && is_of_ended_transaction(self.lanes[lane].log(), producer, new, result) {
+            return Err(OF_ENDED_TRANSACTION.into());
+        }
+
+        // A query has no records, and a resequenced batch names its original itself.
+        let is_comparable = new.checked.intent != Intent::Query && new.produce.former.is_none();
+        let DedupResult::Duplicate(known) = result else { return Ok(result) };
+        if known.crc == producer.crc || !is_comparable {
+            return Ok(result);
+        }
+
+        let target = &mut self.lanes[lane];
+        let verdict =
+            self.inspector.comparisons.compare(cx, (lane, target), new, known.base_offset);
+        // kafkajs fails all further sends if the batch is refused. Storing it under the latest sequence leaves the next
+        // sequence as it is. A transactional producer can abort instead, which avoids a duplicate of the original.
+        let may_reuse_sequence = !is_native
+            && !new.checked.is_transactional
+            && target.log().producers().is_latest(producer, &new.sender);
+        match verdict {
+            None => {
+                target.waiting_mut().park(lane, new);
+                Err(NotAppended::Parked)
+            }
+            Some(Verdict::NotNow) => Err(ORIGINAL_NOT_READABLE.into()),
+            Some(Verdict::SameRecords) => Ok(result),
+            Some(Verdict::OriginalGone) if is_native => Ok(DedupResult::Unknown),
+            Some(_) if may_reuse_sequence => Ok(DedupResult::New),
+            Some(_) => Ok(DedupResult::Mismatch),
+        }
+    }
+}
+
 #[inline(always)]
-pub(super) fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResult {
+fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResult {
     match (new.dialect, new.produce.former) {
         (Dialect::Native, None) => {
             log.producers().deduplicate(producer, new.produce.sent_before, &new.sender)
@@ -38,14 +109,15 @@ pub(super) fn may_begin_anywhere(new: &NewBatch, producer: &ProducerInfo) -> boo
     !may_lack_predecessor && !has_overtaken
 }
 
-/// Replaces a reply that would cause a Kafka client to lose or duplicate a record.
-#[cold]
-pub(super) fn kafka_refusal(log: &Log, new: &NewBatch, result: DedupResult) -> Option<Refusal> {
-    let batch = new.checked.producer.filter(|_| new.dialect != Dialect::Native)?;
-
-    // After an abort, librdkafka reuses an unacknowledged batch's sequence for other records. A batch can therefore be
-    // a retry only if the stored batch belongs to the open transaction. Storing this batch as a new one would be wrong
-    // too, because it may be a late copy of the aborted batch.
+/// After an abort, librdkafka reuses an unacknowledged batch's sequence for other records. A batch can therefore be a
+/// retry only if the stored batch belongs to the open transaction. Storing this batch as a new one would be wrong too,
+/// because it may be a late copy of the aborted batch.
+fn is_of_ended_transaction(
+    log: &Log,
+    batch: &ProducerInfo,
+    new: &NewBatch,
+    result: DedupResult,
+) -> bool {
     let open =
         log.transactions().get(batch.producer).filter(|transaction| transaction.outcome.is_none());
     let first_open = open.and_then(|transaction| transaction.first_offset(batch.partition));
@@ -54,7 +126,7 @@ pub(super) fn kafka_refusal(log: &Log, new: &NewBatch, result: DedupResult) -> O
         DedupResult::Mismatch | DedupResult::DuplicateForgotten => first_open.is_none(),
         _ => false,
     };
-    (new.checked.is_transactional && is_of_ended).then_some(OF_ENDED_TRANSACTION)
+    new.checked.is_transactional && is_of_ended
 }
 
 const _: () = assert!(PRODUCERS_MAX == 100_000, "a refusal below names this bound");

@@ -14,6 +14,9 @@ use corelog_protocol::checksum::crc32c;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::produce::{Intent, Produce};
 
+use crate::LaneIndex;
+use crate::step::offload::TaskOwner;
+
 /// Values from a batch that passed all checks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CheckedBatch {
@@ -127,6 +130,16 @@ pub struct NewBatch {
 }
 
 impl NewBatch {
+    /// What a shard needs to find this batch again while it waits.
+    pub(crate) fn as_owner(&self, lane: LaneIndex) -> TaskOwner {
+        TaskOwner::Batch {
+            lane,
+            partition: self.produce.partition,
+            caller: self.caller,
+            producer: self.checked.producer.map(|info| info.producer),
+        }
+    }
+
     pub fn deadline(&self) -> Monotonic {
         deadline_of(&self.produce, self.received_at)
     }

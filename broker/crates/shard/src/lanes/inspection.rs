@@ -24,6 +24,7 @@ use corelog_protocol::compression::{Codec, PackFault};
 use corelog_protocol::ids::NameTag;
 
 use super::batch::NewBatch;
+use super::retries::Comparisons;
 use crate::step::offload::TaskOwner;
 use crate::{Cx, LaneIndex, ShardConfig};
 
@@ -178,6 +179,7 @@ pub(crate) fn storable_bytes_max(config: &ShardConfig) -> usize {
 /// Checks the records of batches.
 #[derive(Default)]
 pub(crate) struct Inspector {
+    pub comparisons: Comparisons,
     codec: Codec,
     offloaded: BTreeMap<BatchKey, Offloaded>,
     sweep_at: Monotonic,
@@ -188,8 +190,8 @@ pub(crate) struct Inspector {
 
 /// Identifies a batch when it is inspected again.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct BatchKey {
-    owner: TaskOwner,
+pub(super) struct BatchKey {
+    pub owner: TaskOwner,
     bytes: u32,
     checksum: Option<[u8; 4]>,
 }
@@ -386,15 +388,9 @@ impl Inspector {
 }
 
 impl BatchKey {
-    fn of(cx: &Cx<'_>, lane: LaneIndex, new: &NewBatch) -> Self {
-        let owner = TaskOwner::Batch {
-            lane,
-            partition: new.produce.partition,
-            caller: new.caller,
-            producer: new.checked.producer.map(|info| info.producer),
-        };
+    pub fn of(cx: &Cx<'_>, lane: LaneIndex, new: &NewBatch) -> Self {
         let checksum = cx.memory.piece(new.batch).first_chunk().copied();
-        Self { owner, bytes: new.batch.len, checksum }
+        Self { owner: new.as_owner(lane), bytes: new.batch.len, checksum }
     }
 }
 

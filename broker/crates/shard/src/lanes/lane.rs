@@ -60,6 +60,8 @@ pub enum ReadOwner {
     Queues(PartitionId),
     /// The export of a moving partition.
     Export,
+    /// The comparison of a possible retry with its original.
+    Comparison(u64),
 }
 
 /// A lane with a replica on this shard. Its fields are visible only within this folder, whose files implement the

@@ -22,6 +22,7 @@ pub mod partitions;
 pub mod pending;
 mod read_ahead_loan;
 pub mod replication;
+pub mod retries;
 pub mod seal;
 pub mod stage_clock;
 pub mod waiting;

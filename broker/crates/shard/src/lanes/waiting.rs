@@ -1,6 +1,6 @@
 //! The batches waiting for a lane's log. Accounts are scheduled fairly, based on their work.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use corelog_base::account::{Account, FairQueue};
 use corelog_base::io::connection::Conn;
@@ -8,7 +8,9 @@ use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::PartitionId;
 
 use super::batch::NewBatch;
+use crate::LaneIndex;
 use crate::step::loan::Loan;
+use crate::step::offload::TaskOwner;
 
 #[derive(Debug, Default)]
 pub struct WaitingBatches {
@@ -16,6 +18,8 @@ pub struct WaitingBatches {
     queues: [FairQueue<Source>; 2],
     /// The backlogs of forwarded batches. Each backlog is in one of the queues, unless it is waiting for an inspection.
     forwarded: BTreeMap<(PartitionId, Account), Backlog>,
+    /// The batches that wait for something other than the log. They are tried again at each tick and each new view.
+    parked: BTreeSet<(Account, TaskOwner)>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -50,7 +54,17 @@ impl WaitingBatches {
 
     #[inline]
     pub fn is_empty(&self) -> bool {
-        self.queues.iter().all(FairQueue::is_empty) && self.forwarded.is_empty()
+        self.queues.iter().all(FairQueue::is_empty)
+            && self.forwarded.is_empty()
+            && self.parked.is_empty()
+    }
+
+    pub(crate) fn park(&mut self, lane: LaneIndex, batch: &NewBatch) {
+        self.parked.insert((batch.sender.clone(), batch.as_owner(lane)));
+    }
+
+    pub(crate) fn take_parked(&mut self) -> BTreeSet<(Account, TaskOwner)> {
+        std::mem::take(&mut self.parked)
     }
 
     #[inline]

@@ -243,6 +243,9 @@ impl ShardState {
             Some(ReadOwner::Export) => {
                 self.moves.on_read(cx, &mut self.lanes, (lane, read), answer, pieces)
             }
+            Some(ReadOwner::Comparison(number)) => {
+                self.inspector.comparisons.on_read(cx, number, answer, pieces)
+            }
             None => {
                 for piece in pieces {
                     cx.memory.release(piece.slot);
@@ -352,7 +355,8 @@ impl ShardState {
                 ReadOwner::Groups(_)
                 | ReadOwner::Queues(_)
                 | ReadOwner::Transactions(_)
-                | ReadOwner::Export => {}
+                | ReadOwner::Export
+                | ReadOwner::Comparison(_) => {}
             }
         }
     }
@@ -366,7 +370,8 @@ impl ShardState {
                 ReadOwner::Groups(_)
                 | ReadOwner::Queues(_)
                 | ReadOwner::Transactions(_)
-                | ReadOwner::Export => {}
+                | ReadOwner::Export
+                | ReadOwner::Comparison(_) => {}
             }
         }
     }

@@ -2,6 +2,7 @@
 //! other brokers. Also resumes the connections that had to wait.
 
 use corelog_api::{Caller, Callers, Request};
+use corelog_base::account::Account;
 use corelog_base::io::connection::Conn;
 use corelog_base::io::memory::Piece;
 use corelog_coordinator::group::ConnectionId;
@@ -203,14 +204,28 @@ impl ShardState {
 
     /// Resumes the work that was waiting for the helper thread.
     pub(super) fn on_offloaded(&mut self, cx: &mut Cx<'_>) {
-        let Some((account, owner)) = cx.finish_offload() else { return };
+        if let Some((account, owner)) = cx.finish_offload() {
+            self.wake_owner(cx, &account, owner);
+        }
+    }
+
+    /// Lets a lane's parked batches try again.
+    pub(super) fn wake_parked(&mut self, cx: &Cx<'_>, lane: LaneIndex) {
+        if !self.lanes[lane].waiting().is_empty() {
+            for (account, owner) in self.lanes[lane].waiting_mut().take_parked() {
+                self.wake_owner(cx, &account, owner);
+            }
+        }
+    }
+
+    fn wake_owner(&mut self, cx: &Cx<'_>, account: &Account, owner: TaskOwner) {
         match owner {
             TaskOwner::Offsets(id) => self.offsets.retry(id),
             TaskOwner::Queues(partition) => self.queues.wake(partition, cx.now.monotonic),
             // The batch may be waiting in the lane's backlog, on its connection, or at a transaction participant, so
             // notify all three.
             TaskOwner::Batch { lane, partition, caller, producer } => {
-                self.lanes[lane].waiting_mut().on_inspected(&account, partition);
+                self.lanes[lane].waiting_mut().on_inspected(account, partition);
                 if let Some(conn) = caller.conn() {
                     self.connections.sessions_mut().on_inspected(conn);
                 }
@@ -223,6 +238,7 @@ impl ShardState {
 
     /// Refuses batches whose deadline passed while they waited for space.
     pub(super) fn expire_waiting(&mut self, cx: &mut Cx<'_>, lane: LaneIndex) {
+        self.wake_parked(cx, lane);
         if !self.lanes[lane].is_busy() && self.lanes[lane].has_room_for_bulk() {
             return;
         }

@@ -113,6 +113,9 @@ impl ShardState {
             match read {
                 ReadOwner::Fetch(id) => self.on_fetch_read(cx, id, Read::Failed, Vec::new()),
                 ReadOwner::Offsets(id) => self.offsets.retry(id),
+                ReadOwner::Comparison(number) => {
+                    self.inspector.comparisons.on_read(cx, number, Read::Failed, Vec::new())
+                }
                 // These readers need no notification, because coordinators, queues and exports are dropped when their leadership
                 // ends.
                 ReadOwner::Groups(_)

@@ -216,6 +216,12 @@ impl Producers {
         self.find(partition, producer, sender).is_some()
     }
 
+    /// Whether the producer's last batch in the partition has this batch's sequence.
+    pub fn is_latest(&self, batch: &ProducerInfo, sender: &Account) -> bool {
+        let own = self.find(batch.partition, batch.producer, sender);
+        own.is_some_and(|at| self.slots[at].pair.latest().sequence == batch.sequence)
+    }
+
     /// How many ms the table's clock (`now`) lags behind the append times.
     fn skipped_ms(&self) -> i64 {
         self.last_append.map_or(0, |last| last.saturating_sub(self.now))

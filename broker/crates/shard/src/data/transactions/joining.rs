@@ -435,6 +435,7 @@ impl ParticipantHandler<'_> {
                 self.inspector.offload(cx, lane, &account, new);
                 Err(Halt::Inspection)
             }
+            Err(NotAppended::Parked) => Err(Halt::Inspection),
             Ok(()) | Err(NotAppended::Answered) => Ok(()),
             Err(NotAppended::Wait) => Err(Halt::Blocked),
             Err(NotAppended::NeedsJoin) => Err(Halt::NeedsJoin),

@@ -86,7 +86,7 @@ pub enum Wait {
     Turn,
     /// A lane's log has no space.
     Lane(LaneIndex),
-    /// The helper thread is inspecting the next batch.
+    /// The helper thread is inspecting the next batch, or that batch is parked in its lane.
     Inspection,
     /// The remote side has too many unread replies.
     Sends,

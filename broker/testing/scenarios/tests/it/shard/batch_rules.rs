@@ -279,6 +279,58 @@ fn rebuilt_retry_of_a_kafka_client_is_a_duplicate_also_after_a_restart() {
     assert_eq!(produce_kafka(&mut world, 0, &batch("next", 1)), Ok(2));
 }
 
+/// After an error, kafkajs gives the sequence number to whichever batch it sends next.
+#[test]
+fn other_records_under_a_used_sequence_are_stored_or_refused_but_never_taken_for_a_retry() {
+    for (timestamp_type, restarts, shards) in
+        [("CreateTime", false, 1), ("CreateTime", true, 2), ("LogAppendTime", true, 1)]
+    {
+        let mut world = World::new(shards);
+        let client = world.client(0);
+        let topic = creation(2, &[("message.timestamp.type", timestamp_type)]);
+        let places = created(&world.call(client, 1, &topic)).places;
+        // With two shards, the batches are forwarded.
+        let index = places.iter().position(|place| place.shard.0 == shards - 1).unwrap();
+        let mut send = |sequence, text: &str, compression| {
+            if restarts {
+                world.crash_and_restart(shards);
+            }
+            let batch = batch_of((7, 0, sequence), &text.repeat(100), 2);
+            produce_kafka(&mut world, index, &pack_batch(compression, batch))
+        };
+        assert_eq!(send(0, "a", Compression::None), Ok(0));
+        assert_eq!(send(0, "b", Compression::None), Ok(2), "{timestamp_type}");
+        assert_eq!(send(0, "b", Compression::Gzip), Ok(2));
+        assert_eq!(send(2, "c", Compression::None), Ok(4));
+
+        assert_eq!(send(0, "b", Compression::Lz4), Ok(2));
+        assert_eq!(send(0, "d", Compression::None), Err(KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER));
+        assert_eq!(send(4, "e", Compression::None), Ok(6));
+    }
+}
+
+#[test]
+fn native_batch_with_other_records_under_a_used_sequence_is_refused_also_with_append_times() {
+    let mut world = World::new(1);
+    let partition = create(&mut world, &[("message.timestamp.type", "LogAppendTime")]);
+    let results = ["a", "b", "a"]
+        .map(|text| produce_native(&mut world, partition, &batch_of((1, 0, 0), text, 1)).offset());
+    assert_eq!(results, [Ok(Offset(0)), Err(ErrorCode::DuplicateMismatch), Ok(Offset(0))]);
+}
+
+#[test]
+fn batch_under_the_sequence_of_an_uncommitted_one_is_not_acknowledged_with_it() {
+    let mut world = World::new(1);
+    create(&mut world, &[]);
+    world.is_disk_held = true;
+    let [first, other] = ["a", "b"].map(|text| batch_of((7, 0, 0), text, 1));
+    let clients = [&first, &other].map(|batch| send_kafka(&mut world, 0, batch));
+    world.release_disk();
+    let errors = clients.map(|client| take_kafka(&mut world, client).error_code);
+    assert_eq!(errors, [KafkaError::NONE, KafkaError::NOT_ENOUGH_REPLICAS]);
+    assert_eq!(produce_kafka(&mut world, 0, &other), Ok(1));
+}
+
 #[test]
 fn batch_of_an_evicted_kafka_producer_is_appended_counted_and_reported() {
     // The table holds 39 producers.
@@ -309,8 +361,9 @@ fn batch_of_an_evicted_kafka_producer_is_appended_counted_and_reported() {
 
     // From its next batch on, the producer has all guarantees again.
     world.crash_and_restart(1);
-    let mut send =
-        |epoch, sequence| produce_kafka(&mut world, 0, &batch_of((1, epoch, sequence), "x", 1));
+    let mut send = |epoch, sequence| {
+        produce_kafka(&mut world, 0, &batch_of((1, epoch, sequence), "second", 1))
+    };
     assert_eq!(send(0, 1), Ok(50));
     assert_eq!(send(0, 0), Err(KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER));
     assert_eq!(send(0, 3), Err(KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER));

@@ -1,8 +1,8 @@
 //! A Kafka producer. It has up to five requests in flight per connection, each with batches for several partitions.
 //!
 //! An idempotent producer retries a partition's oldest batch first, and treats error 46 as success. If that batch is
-//! out of order or too old, the producer abandons the batches that it has sent, and continues in a new epoch. Other
-//! producers never retry.
+//! out of order or too old, the producer abandons the batches that it has sent, and continues in a new epoch. A
+//! rewinding producer imitates kafkajs. Other producers never retry.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -10,7 +10,7 @@ use corelog_kafka::KafkaError;
 use corelog_kafka::message::{
     Api, InitProducerIdRequest, ProduceRequest, ProduceRequestPartition, ProduceRequestTopic,
 };
-use corelog_protocol::batch::{BatchBuilder, NewRecord, set_producer};
+use corelog_protocol::batch::{BatchBuilder, NewRecord, set_max_timestamp, set_producer};
 use corelog_protocol::ids::ProducerId;
 
 use super::client::{Client, Node, Reply, Route};
@@ -32,6 +32,9 @@ pub struct Producer {
     /// The producer's number in the history.
     number: u32,
     mode: Mode,
+    /// Whether this idempotent producer sends one batch at a time to a partition, and takes its sequence number back
+    /// after an error. The next batch then gets that number, whichever it is, and is built anew.
+    rewinds: bool,
     delivery_timeout: u64,
     burst_at: u64,
     queues: BTreeMap<PartitionRef, Queue>,
@@ -58,6 +61,10 @@ struct Queue {
     retry_at: u64,
     /// Whether the sequence numbers cannot continue. A new epoch starts once no batch is in flight.
     needs_epoch: bool,
+    /// Whether several batches have had the current sequence number, in which case no broker can tell their retries
+    /// from new batches.
+    is_sequence_shared: bool,
+    rewinds: bool,
 }
 
 struct Batch {
@@ -66,6 +73,8 @@ struct Batch {
     deadline: u64,
     /// Set by the first attempt.
     sequence: Option<u32>,
+    /// Whether the batch was sent under a sequence number that it has given up.
+    may_be_stored: bool,
     flight: Option<Flight>,
 }
 
@@ -88,7 +97,9 @@ impl std::fmt::Debug for Batch {
 impl Producer {
     /// The first producer of a run is always idempotent.
     pub fn new(cx: &mut Cx, index: usize) -> Self {
-        let mode = match cx.below(4) {
+        let roll = cx.below(4);
+        let rewinds = roll == 2 && index > 0;
+        let mode = match roll {
             0 if index > 0 => Mode::OneAck,
             1 if index > 0 => Mode::NoAcks,
             _ => Mode::NeedsId { ask_at: Some(0) },
@@ -98,7 +109,7 @@ impl Producer {
             cx.checks_mut().order.demand_strictly(number);
         }
         let delivery_timeout = if cx.chance(1, 4) { 1_000 * MILLIS } else { 20_000 * MILLIS };
-        Self { number, mode, delivery_timeout, burst_at: 0, queues: BTreeMap::new() }
+        Self { number, mode, rewinds, delivery_timeout, burst_at: 0, queues: BTreeMap::new() }
     }
 
     pub fn send_due(&mut self, cx: &mut Cx, client: &mut Client) {
@@ -118,7 +129,8 @@ impl Producer {
                     place = places[cx.below(places.len() as u64) as usize];
                 }
                 let batch = self.draw_batch(cx, place);
-                self.queues.entry(place).or_default().batches.push_back(batch);
+                let new = || Queue { rewinds: self.rewinds, ..Queue::default() };
+                self.queues.entry(place).or_insert_with(new).batches.push_back(batch);
             }
         }
         self.queues.values_mut().for_each(|queue| queue.give_up_overdue(cx));
@@ -130,7 +142,8 @@ impl Producer {
     fn draw_batch(&self, cx: &mut Cx, place: PartitionRef) -> Batch {
         let mut builder = BatchBuilder::new(16 << 10, 100);
         let (mut ids, mut value) = (Vec::new(), Vec::new());
-        for _ in 0..1 + cx.below(4) {
+        // A batch with another count would be refused for good, as in Kafka.
+        for _ in 0..if self.rewinds { 2 } else { 1 + cx.below(4) } {
             // An application's timestamps need not be in order.
             let timestamp = cx.wall_ms() - if cx.chance(1, 4) { cx.below(300) as i64 } else { 0 };
             let bytes = VALUE_BYTES_MIN + cx.below(400) as usize;
@@ -143,7 +156,7 @@ impl Producer {
             ids.push(id);
         }
         let (bytes, deadline) = (builder.finish().to_vec(), cx.now() + self.delivery_timeout);
-        Batch { ids, bytes, deadline, sequence: None, flight: None }
+        Batch { ids, bytes, deadline, sequence: None, may_be_stored: false, flight: None }
     }
 
     /// Returns a node that has capacity for another request, and those of its partitions that have a batch to send.
@@ -269,9 +282,9 @@ impl Queue {
     /// The index of the batch that may be sent now.
     fn next_to_send(&self, now: u64) -> Option<usize> {
         let index = self.batches.iter().position(|batch| batch.flight.is_none())?;
-        let is_retry = self.batches[index].sequence.is_some();
+        let goes_alone = self.batches[index].sequence.is_some() || self.rewinds;
         let is_due = !self.needs_epoch && self.retry_at <= now;
-        (is_due && index < if is_retry { 1 } else { OPEN_REQUESTS_MAX }).then_some(index)
+        (is_due && index < if goes_alone { 1 } else { OPEN_REQUESTS_MAX }).then_some(index)
     }
 
     /// Assigns a sequence number to a batch, unless it is a retry.
@@ -291,6 +304,15 @@ impl Queue {
             }
             _ => {}
         }
+        if let Mode::Idempotent(id) = mode
+            && self.rewinds
+        {
+            // The broker corrects the maximum timestamp, so only the checksum tells the attempts apart.
+            set_max_timestamp(&mut batch.bytes, cx.wall_ms());
+            if self.is_sequence_shared {
+                cx.checks_mut().allow_repetition(id, &batch.ids);
+            }
+        }
         batch
     }
 
@@ -303,6 +325,7 @@ impl Queue {
         base_offset: Option<u64>,
     ) {
         let batch = self.batches.remove(index).expect("it was in flight");
+        self.is_sequence_shared = false;
         cx.count_many("Kafka records delivered", batch.ids.len() as u64);
         for (delta, id) in (0..).zip(&batch.ids) {
             let offset = base_offset.map(|base| base + delta);
@@ -367,14 +390,34 @@ impl Queue {
         if mode == Mode::OneAck {
             self.batches.remove(index).expect("it was in flight").fail(cx, is_refused);
         }
+        if let Mode::Idempotent(id) = mode
+            && self.rewinds
+            && cx.chance(1, 2)
+        {
+            self.pass_sequence_on(cx, id);
+        }
+    }
+
+    /// Lets the next batch overtake the one that has just failed, and gives it that batch's sequence number.
+    fn pass_sequence_on(&mut self, cx: &mut Cx, producer: ProducerId) {
+        if self.batches.len() < 2 {
+            return;
+        }
+        cx.count("Kafka sequences rewound");
+        cx.checks_mut().allow_repetition(producer, &self.batches[0].ids);
+        self.next_sequence = self.batches[0].sequence.take().expect("it was in flight");
+        self.batches[0].may_be_stored = true;
+        self.batches.swap(0, 1);
+        self.is_sequence_shared = true;
     }
 
     /// Fails the batches that have timed out, and starts a new epoch if the sequence numbers cannot continue.
     fn give_up_overdue(&mut self, cx: &mut Cx) {
         let now = cx.now();
         let is_overdue = |batch: &Batch| batch.deadline < now && batch.flight.is_none();
+        let is_in_doubt = |batch: &Batch| batch.sequence.is_some() || self.is_sequence_shared;
         self.needs_epoch |=
-            self.batches.front().is_some_and(|batch| is_overdue(batch) && batch.sequence.is_some());
+            self.batches.front().is_some_and(|batch| is_overdue(batch) && is_in_doubt(batch));
         if self.needs_epoch && self.batches.iter().all(|batch| batch.flight.is_none()) {
             cx.count("Kafka producer epochs raised");
             while let Some(batch) = self.batches.pop_front_if(|batch| batch.sequence.is_some()) {
@@ -385,6 +428,7 @@ impl Queue {
                 batch.fail(cx, false);
             }
             (self.epoch, self.next_sequence, self.needs_epoch) = (self.epoch + 1, 0, false);
+            self.is_sequence_shared = false;
         }
         while let Some(batch) =
             self.batches.pop_front_if(|batch| is_overdue(batch) && batch.sequence.is_none())
@@ -398,7 +442,7 @@ impl Batch {
     /// `is_definite` is set if the batch was never sent, or the broker has confirmed that it is not stored.
     fn fail(self, cx: &mut Cx, is_definite: bool) {
         for id in self.ids {
-            let checked = cx.checks_mut().history.on_failed(id, is_definite);
+            let checked = cx.checks_mut().history.on_failed(id, is_definite && !self.may_be_stored);
             cx.check(checked);
         }
     }

@@ -360,6 +360,14 @@ fn batch_is_no_duplicate_of_an_aborted_one() {
     assert_eq!(kafka.send_batch(&batch), KafkaError::INVALID_TXN_STATE);
 }
 
+#[test]
+fn other_records_under_a_sequence_of_the_open_transaction_are_refused() {
+    let mut kafka = Kafka::new();
+    let other = kafka.producer.clone().batch(kafka.partition, &["other"]);
+    kafka.add_and_produce("first");
+    assert_eq!(kafka.send_batch(&other), KafkaError::OUT_OF_ORDER_SEQUENCE_NUMBER);
+}
+
 /// The missing batch went to a former leader, so none of the current leader's connections has seen it. A producer with
 /// old metadata can do that at any time after the leader change.
 #[test]
