@@ -499,7 +499,12 @@ impl ProduceHandler<'_> {
 
     /// Refuses a batch whose partition is being handed over to another lane, or has moved while the batch was waiting.
     #[inline(always)]
-    fn check_move(&self, cx: &Cx<'_>, lane: LaneIndex, new: &NewBatch) -> Result<(), Refusal> {
+    fn check_move(
+        &mut self,
+        cx: &Cx<'_>,
+        lane: LaneIndex,
+        new: &NewBatch,
+    ) -> Result<(), NotAppended> {
         let (partition, target) = (new.produce.partition, &self.lanes[lane]);
         let is_refused = match new.checked.producer.filter(|_| new.checked.is_transactional) {
             Some(batch) => !target.admits_transaction(cx.view, partition, batch.producer),
@@ -507,7 +512,16 @@ impl ProduceHandler<'_> {
         };
         let has_left = self.partitions.get(partition).is_none_or(|found| found.lane() != lane)
             && cx.view.state().is_former_lane(partition, target.id());
-        if is_refused || has_left { Err(MOVING) } else { Ok(()) }
+
+        // Some Kafka clients follow a new leader only once per send, so they must not be sent away before there is one.
+        // Transactional batches are not held, because the seal may be waiting for a transaction that is behind them.
+        let awaits_switch =
+            is_refused && new.dialect != Dialect::Native && !new.checked.is_transactional;
+        if awaits_switch && !has_left && target.log().check_open().is_ok() {
+            self.lanes[lane].waiting_mut().park(lane, new);
+            return Err(NotAppended::Parked);
+        }
+        if is_refused || has_left { Err(MOVING.into()) } else { Ok(()) }
     }
 
     fn check_disk_space(

@@ -134,6 +134,9 @@ impl ShardState {
         }
         self.assignment().follow_seals(cx, old.state());
         self.apply_view_to_lanes(cx, &lanes);
+        for lane in self.lanes.data_lanes() {
+            self.wake_parked(cx, lane);
+        }
         self.groups.on_view(&new, cx.now.monotonic);
         self.coordinators.on_view(&new, cx.now.monotonic);
         if new.security_version() != old.security_version() {

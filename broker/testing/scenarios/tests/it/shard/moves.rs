@@ -4,6 +4,8 @@
 use corelog_base::io::time::Nanos;
 use corelog_base::planted::{self, Bug};
 use corelog_health::report::Fault;
+use corelog_kafka::KafkaError;
+use corelog_kafka::message::ProduceRequest;
 use corelog_protocol::entry::Entries;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, PartitionId, ProducerId};
@@ -14,7 +16,7 @@ use corelog_protocol::message::{
 use corelog_protocol::{Durability, ErrorCode};
 use corelog_restore::PointChoice;
 use corelog_sim::cluster::number;
-use corelog_sim::scene::{Frame, produce, topic_create};
+use corelog_sim::scene::{Frame, kafka_produce, produce, topic_create};
 
 use super::transactions::producer::builder_of;
 use super::transactions::queues::REDELIVERY;
@@ -254,6 +256,44 @@ fn seal_pauses_only_its_partition_survives_a_failover_and_times_out_without_a_mo
     scene.pass(Nanos::from_secs(31));
     let faults = scene.cluster.world(scene.leader(partition)).faults();
     assert!(faults.contains(&Fault::MoveInterrupted { topic: "t".into() }), "{faults:?}");
+}
+
+/// Some Kafka clients follow a new leader only once per send, so they must not be sent away before there is one.
+#[test]
+fn kafka_batch_waits_for_the_outcome_of_a_switch() {
+    let mut scene = Scene::new();
+    let (partition, running) = (scene.partitions[1], scene.start_move());
+    let source = scene.leader(partition);
+    let index = scene.cluster.shard(0).view().topic("t").unwrap().index_of(partition).unwrap();
+    let client = scene.cluster.world(source).connect_kafka(0);
+    let send = |scene: &mut Scene, text, timeout_ms| {
+        let request = kafka_produce("t", index.cast_signed(), builder_of(&[text]).finish());
+        let request = ProduceRequest { timeout_ms, ..request };
+        scene.cluster.world(source).kafka_ask(client, 12, 1, &request);
+        scene.pass(MOMENT);
+    };
+    let answer = |scene: &mut Scene| {
+        let (_, response) = scene.cluster.world(source).kafka_take::<ProduceRequest>(client, 12)?;
+        let answer = &response.responses[0].partition_responses[0];
+        Some((answer.error_code, answer.current_leader.leader_id))
+    };
+
+    scene.seal(running, 1);
+    send(&mut scene, "expired", 1_000);
+    assert_eq!(answer(&mut scene), None);
+    assert_eq!(scene.until(answer).0, KafkaError::REQUEST_TIMED_OUT);
+
+    send(&mut scene, "unsealed", 30_000);
+    assert_eq!(answer(&mut scene), None);
+    scene.advance_move(running, MoveAction::Unseal, 1, 0);
+    assert_eq!(scene.until(answer).0, KafkaError::NONE);
+
+    scene.seal(running, 2);
+    send(&mut scene, "switched", 30_000);
+    scene.copy(running, 2);
+    let target = number(scene.leader(partition)).0.cast_signed();
+    assert_eq!(answer(&mut scene), Some((KafkaError::NOT_LEADER_OR_FOLLOWER, target)));
+    scene.assert_settled(partition, &["unsealed"]);
 }
 
 #[test]
