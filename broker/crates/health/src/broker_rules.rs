@@ -365,8 +365,8 @@ fn check_producers(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
     match fault {
         Fault::ProducersOfAccountEvicted { lane, account } => {
             let summary = format!(
-                "{account:?} has filled the producer table in {}: a retry of its forgotten \
-                 producers may fail, or be stored twice if it is a Kafka client",
+                "the producer table is full in {}: new producers of {account:?} may have to wait, \
+                 and its idle ones are forgotten early",
                 cx.lanes(&[*lane])
             );
             let advice = "let that application reuse its producers, or slow it down with `corelog \
@@ -378,8 +378,8 @@ fn check_producers(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
         }
         Fault::ProducersEvicted { lane } => {
             let summary = format!(
-                "the producer table is full in {}: a retry of a forgotten producer may fail, \
-                 or be stored twice if it is a Kafka client",
+                "the producer table is full in {}: new producers may have to wait, and idle ones \
+                 are forgotten early",
                 cx.lanes(&[*lane])
             );
             let advice = "reuse producers instead of creating new ones, add lanes, or raise \

@@ -85,7 +85,7 @@ use repair::damage::Damage;
 use retention::Retainer;
 use retention::bucket::BucketExpiry;
 use state::partitions::Partitions;
-pub use state::producers::{DedupResult, KnownBatch, ProducerCounts, Producers};
+pub use state::producers::{DedupResult, KnownBatch, PRODUCER_RETRY_MS, ProducerCounts, Producers};
 use state::replica::ReplicaState;
 pub use state::snapshot::LaneSnapshot;
 use state::starts::PendingStarts;

@@ -1,6 +1,7 @@
 //! Idempotent producers and transactions: exposes their tables to the shard, and appends their entries.
 
 use corelog_base::account::Account;
+use corelog_base::io::time::Now;
 use corelog_base::producer::ProducerEpoch;
 use corelog_protocol::batch::TransactionOutcome;
 use corelog_protocol::entry::EntryKind;
@@ -16,6 +17,18 @@ use crate::store::reserve::ReserveAccess;
 use crate::write::append::EntrySpec;
 
 impl Log {
+    /// Whether the producer table has room for `count` more entries of this sender, if it must keep those that were used
+    /// in the last `retry_ms`.
+    pub fn admit_producers(
+        &mut self,
+        now: Now,
+        sender: &Account,
+        count: usize,
+        retry_ms: i64,
+    ) -> bool {
+        self.producers.admit(sender, count, self.tail.read_clock(now), retry_ms)
+    }
+
     pub fn producers(&self) -> &Producers {
         &self.producers
     }

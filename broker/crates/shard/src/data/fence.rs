@@ -97,6 +97,8 @@ impl ProduceHandler<'_> {
         }
         let end = log.partition(batch.partition).ok_or(UNKNOWN_PARTITION)?.next_offset;
 
+        let (log, writer) = (self.lanes[lane].log_mut(), (batch.producer, &new.sender));
+        sequences::require_producer_room(cx, log, writer, [batch.partition])?;
         self.announce_owner(cx, lane, &batch, &new.sender, false)?;
         let producer = ProducerEpoch { id: batch.producer, epoch: batch.epoch };
         let fence = TransactionEntry::Fence { partition: batch.partition, producer };

@@ -436,6 +436,10 @@ impl ProduceHandler<'_> {
 
         if let Some(producer) = &producer {
             let is_first = producer.sequence == 0 || is_producer_unknown;
+            if is_first && !is_atomic {
+                let (log, writer) = (self.lanes[lane].log_mut(), (producer.producer, &new.sender));
+                sequences::require_producer_room(cx, log, writer, [produce.partition])?;
+            }
             if is_first && !is_transactional {
                 cx.work.add(cost::NEW_PRODUCER);
             }

@@ -2,9 +2,11 @@
 
 use corelog_api::refusal::OVERLOADED;
 use corelog_api::{Dialect, Refusal};
-use corelog_base::limits::PRODUCERS_MAX;
+use corelog_base::account::Account;
+use corelog_base::limits::{PRODUCERS_MAX, RETRY_AFTER_MS};
 use corelog_log::{DedupResult, Log, ProducerInfo};
 use corelog_protocol::ErrorCode;
+use corelog_protocol::ids::{PartitionId, ProducerId};
 use corelog_protocol::produce::Intent;
 
 use super::produce::{NotAppended, ProduceHandler};
@@ -20,6 +22,13 @@ const OF_ENDED_TRANSACTION: Refusal = Refusal::new(
 const ORIGINAL_NOT_READABLE: Refusal = Refusal {
     message: "the batch cannot be compared yet with the stored one of the same sequence: send it again; nothing was \
               appended",
+    ..OVERLOADED
+};
+
+const PRODUCER_TABLE_FULL: Refusal = Refusal {
+    message: "the lane's producer table is full of producers that have written in the last five minutes: retry \
+              later, and reuse producers instead of creating new ones; nothing was appended",
+    retry_after_ms: 20 * RETRY_AFTER_MS,
     ..OVERLOADED
 };
 
@@ -97,6 +106,19 @@ fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResul
             log.producers().deduplicate(&producer.without_crc(), true, &new.sender)
         }
     }
+}
+
+/// Refuses a producer's first batches in these partitions if they would evict an entry that a retry may still need.
+pub(super) fn require_producer_room(
+    cx: &Cx<'_>,
+    log: &mut Log,
+    (producer, sender): (ProducerId, &Account),
+    partitions: impl IntoIterator<Item = PartitionId>,
+) -> Result<(), Refusal> {
+    let is_new = |partition: &PartitionId| !log.producers().contains(*partition, producer, sender);
+    let count = partitions.into_iter().filter(is_new).count();
+    let has_room = log.admit_producers(cx.now, sender, count, cx.config.producer_retry_ms);
+    has_room.then_some(()).ok_or(PRODUCER_TABLE_FULL)
 }
 
 /// Whether a batch from an unknown producer is appended regardless of its sequence. Some Kafka clients cannot recover

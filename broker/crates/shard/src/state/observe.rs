@@ -243,10 +243,10 @@ fn observe_lane(lane: &mut Lane, me: BrokerId, now: Now, into: &mut Observation)
     if is_incomplete || lane.log().is_damaged() || lane.log().is_repairing() {
         into.faults.push(Fault::LogCorrupt { lane: id });
     }
-    let last_eviction = lane.log().producers().counts().last_eviction;
-    let has_evicted = last_eviction.is_some_and(|time| wall.0.abs_diff(time) < EVICTION_REPORT_MS);
-    if has_evicted && lane.read_error().is_none() {
-        into.faults.push(match lane.log().producers().last_evicted_owner() {
+    let last_full = lane.log().producers().counts().last_full;
+    let is_full = last_full.is_some_and(|time| wall.0.abs_diff(time) < EVICTION_REPORT_MS);
+    if is_full && lane.read_error().is_none() {
+        into.faults.push(match lane.log().producers().crowded_owner() {
             Account::Unknown => Fault::ProducersEvicted { lane: id },
             owner => {
                 Fault::ProducersOfAccountEvicted { lane: id, account: owner.to_string().into() }

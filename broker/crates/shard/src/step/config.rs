@@ -52,6 +52,9 @@ pub struct ShardConfig {
     /// Maximum work spent unpacking a batch within a step. Tests lower this limit in order to exercise offloading with
     /// ordinary batches.
     pub batch_work_max: u64,
+    /// New producers wait rather than evict a producer entry that is younger than this. The simulator lowers it, so
+    /// that its short runs have evictions.
+    pub producer_retry_ms: i64,
     /// Free space in each data directory that batches must leave for the cleaner. Regardless of this setting, the logs
     /// keep a smaller reserve of their own.
     pub free_bytes_min: u64,
@@ -163,6 +166,7 @@ impl ShardConfig {
             journal_bytes: Some(256 << 10),
             gather_bytes: limits::GATHER_BYTES_DEFAULT,
             batch_work_max: limits::BATCH_WORK_MAX,
+            producer_retry_ms: corelog_log::PRODUCER_RETRY_MS,
             free_bytes_min: 0,
             retention_every: Nanos::from_millis(limits::RETENTION_EVERY_MS),
             memory_bytes: limits::SHARD_MEMORY_BYTES_DEFAULT,

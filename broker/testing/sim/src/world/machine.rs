@@ -276,6 +276,7 @@ impl World {
         };
         config.retention_every = Nanos(self.plan.retention_every);
         config.has_small_metadata = true;
+        config.producer_retry_ms = 0;
         config.groups = crate::workload::groups::SETTINGS;
         if self.plan.has_few_epochs() {
             config.transactions.epoch_max = 2;

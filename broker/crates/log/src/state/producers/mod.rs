@@ -6,9 +6,9 @@
 //! (`format/checkpoint.rs`).
 //!
 //! Two limits bound the table. A producer is forgotten a day after its last batch to the partition. And if the table is
-//! full, an account's new producer entry evicts that account's least recently used entry (see `displaced_by` for the
-//! exception). Each leader writes the table's size limit into its epoch start, so both rules depend on the log alone,
-//! and every replica forgets the same producers regardless of its settings.
+//! full, a new producer entry evicts an idle one (`room`). Each leader writes the table's size limit into its epoch
+//! start, so both rules depend on the log alone, and every replica forgets the same producers regardless of its
+//! settings.
 //!
 //! A producer entry belongs to the account that wrote its first batch. The leader names that owner either in a log
 //! entry that precedes the batch, or in the transaction's `Join`. Principals that use the same id get separate producer
@@ -31,6 +31,7 @@ mod fence;
 mod forgotten;
 mod handover;
 mod ownership;
+mod room;
 mod slots;
 
 use std::cmp::Ordering;
@@ -47,6 +48,7 @@ use corelog_protocol::ids::{Epoch, Lsn, Offset, PartitionId, ProducerId};
 use corelog_protocol::message::PartitionProducer;
 use corelog_protocol::produce::PreviousSequence;
 use forgotten::Forgotten;
+pub use room::PRODUCER_RETRY_MS;
 use slots::Slots;
 
 use super::transactions::Transactions;
@@ -57,11 +59,6 @@ pub use crate::format::producers::KnownBatch;
 use crate::format::producers::{Pair, ProducersImage, with_overdraft};
 use crate::format::transactions::TransactionEntry;
 use crate::step::ProducerInfo;
-
-/// An eviction skips producer entries that have an open transaction, but no more than this many.
-const SPARED_MAX: usize = 64;
-/// A batch up to this age, in ms, may still be retried. Clients time out after 2 to 5 minutes by default.
-const RECENT_MS: i64 = 15 * 60_000;
 
 impl KnownBatch {
     /// Builds the record of an appended batch, given the batch's producer information and its position in the log.
@@ -122,8 +119,8 @@ pub struct ProducerCounts {
     pub remembered_max: usize,
     /// Producer entries evicted from the full table since the log was opened.
     pub evicted: u64,
-    /// Append time of the batch that caused the latest eviction, in ms since the Unix epoch.
-    pub last_eviction: Option<i64>,
+    /// When the table last evicted an entry or had no room for one, in ms since the Unix epoch.
+    pub last_full: Option<i64>,
 }
 
 /// A lane's producer table.
@@ -146,8 +143,8 @@ pub struct Producers {
     now: i64,
     forgotten: Forgotten,
     evicted: u64,
-    last_eviction: Option<i64>,
-    last_evicted_owner: Account,
+    last_full: Option<i64>,
+    crowded_owner: Account,
 }
 
 impl Producers {
@@ -164,8 +161,8 @@ impl Producers {
             now: 0,
             forgotten: Forgotten::default(),
             evicted: 0,
-            last_eviction: None,
-            last_evicted_owner: Account::Unknown,
+            last_full: None,
+            crowded_owner: Account::Unknown,
         }
     }
 
@@ -190,7 +187,7 @@ impl Producers {
             remembered: self.len(),
             remembered_max: self.count_max,
             evicted: self.evicted,
-            last_eviction: self.last_eviction,
+            last_full: self.last_full,
         }
     }
 
@@ -234,9 +231,15 @@ impl Producers {
             self.now = append_time;
             return;
         };
-        let passed = append_time.saturating_sub(last).max(0);
-        self.now = self.now.saturating_add(passed.min(self.idle_ms_max / 2));
+        self.now = self.clock_at(append_time);
         self.last_append = Some(last.max(append_time));
+    }
+
+    /// What the table's clock would read after a batch with this append time.
+    #[inline]
+    fn clock_at(&self, append_time: i64) -> i64 {
+        let passed = self.last_append.map_or(0, |last| append_time.saturating_sub(last).max(0));
+        self.now.saturating_add(passed.min(self.idle_ms_max / 2))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -393,88 +396,6 @@ impl Producers {
         self.by_age.touch(at);
     }
 
-    /// Evicts from a full table, so that `writer` can add a new producer entry. If the entries have known owners, the
-    /// table may grow somewhat beyond its limit (the overdraft), to avoid evicting another account's recently used
-    /// entries.
-    fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
-        // `name_bytes` is 0 if no producer entry has a known owner. Such a table simply evicts its oldest entry.
-        let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
-        let mut count_max = self.count_max;
-        if has_owners {
-            // One eviction makes space for the new producer entry. A second eviction shrinks a table that is still at
-            // or above its limit.
-            for _ in 0..2 {
-                if let Some(displaced) = self.displaced_by(writer) {
-                    self.evict_idle(SPARED_MAX, transactions, |by_age| {
-                        by_age.oldest_of(&displaced)
-                    });
-                }
-            }
-            count_max = with_overdraft(count_max);
-        }
-
-        // Always enforce the limit, even if that evicts a producer entry with an open transaction.
-        if self.len() >= count_max {
-            self.evict_idle(self.len(), transactions, ByAge::oldest);
-        }
-        self.evict_down_to(count_max - 1);
-    }
-
-    /// The account that loses a producer entry when `writer` adds one. Returns `None` if the table has space.
-    fn displaced_by(&self, writer: &Account) -> Option<Account> {
-        if self.len() < self.count_max {
-            return None;
-        }
-        let owners = self.by_age.owners();
-        // If some account has more than twice as many producer entries as the writer, that account is the candidate.
-        // Otherwise the writer is. If the candidate's oldest entry is so old that no retry can still arrive, evicting
-        // that entry is harmless.
-        let displaced = owners.displaced_by(writer);
-        let oldest = &self.slots[self.by_age.oldest_of(&displaced)?];
-        if self.now.saturating_sub(oldest.time) > RECENT_MS {
-            return Some(displaced);
-        }
-
-        // The writer would have to evict one of its own recent entries, although the table may be full of entries from
-        // small clients that are long gone. So if the writer's tenant holds few entries, evict the oldest entry in the
-        // whole table instead, provided that this entry is idle.
-        if displaced == *writer {
-            let idlest = self.by_age.oldest()?;
-            let is_idle = self.now.saturating_sub(self.slots[idlest].time) > RECENT_MS;
-            let is_tenant_small = owners.held_by_tenant(&writer.tenant()) <= self.count_max / 16;
-            return Some(if is_idle && is_tenant_small {
-                self.by_age.owner(idlest).clone()
-            } else {
-                displaced
-            });
-        }
-
-        // The other account's oldest producer entry may still be needed for a retry, so evict nothing (`None`) and let
-        // the table grow into its overdraft. Once the overdraft is used up, a writer with few entries evicts the other
-        // account's entry, and a writer with many entries evicts one of its own.
-        let is_small = owners.held_by(writer) <= self.count_max / 16;
-        let is_overdrawn = self.len() >= with_overdraft(self.count_max);
-        is_overdrawn.then(|| if is_small { displaced } else { writer.clone() })
-    }
-
-    /// Evicts the oldest producer entry in a list. Entries with an open transaction are skipped. If such an entry were
-    /// evicted and the producer then retried a batch within the transaction, the batch would be stored twice.
-    fn evict_idle(
-        &mut self,
-        spared_max: usize,
-        transactions: &Transactions,
-        oldest: impl Fn(&ByAge) -> Option<u32>,
-    ) {
-        for _ in 0..spared_max {
-            let Some(at) = oldest(&self.by_age) else { return };
-            let Pair { partition, producer, .. } = self.slots[at].pair;
-            if transactions.get(producer).and_then(|open| open.first_offset(partition)).is_none() {
-                return self.evict(at);
-            }
-            self.touch(at);
-        }
-    }
-
     fn insert(&mut self, pair: Pair, owner: &Account) {
         // A checkpoint lists the same producer entry twice for one owner only if the checkpoint is forged.
         while let Some(replaced) = self.find(pair.partition, pair.producer, owner) {
@@ -500,8 +421,8 @@ impl Producers {
         let owner = self.by_age.owner(at);
         self.forgotten.on_evicted(pair.producer, owner, *time, self.idle_ms_max);
         self.evicted += 1;
-        self.last_eviction = self.last_append;
-        self.last_evicted_owner = owner.clone();
+        self.last_full = self.last_append;
+        self.crowded_owner = owner.clone();
         self.forget(at);
     }
 
@@ -561,8 +482,8 @@ impl Producers {
     pub fn load(&mut self, image: &ProducersImage) {
         *self = Self {
             evicted: self.evicted,
-            last_eviction: self.last_eviction,
-            last_evicted_owner: self.last_evicted_owner.clone(),
+            last_full: self.last_full,
+            crowded_owner: self.crowded_owner.clone(),
             announced: image.owners.announced.clone(),
             ..Self::new(self.count_max, self.idle_ms_max)
         };

@@ -120,8 +120,8 @@ impl Producers {
             && !self.contains(batch.partition, batch.producer, sender)
     }
 
-    /// The account that lost a producer entry in the latest eviction.
-    pub fn last_evicted_owner(&self) -> &Account {
-        &self.last_evicted_owner
+    /// The account that last lost a producer entry, or was refused one.
+    pub fn crowded_owner(&self) -> &Account {
+        &self.crowded_owner
     }
 }

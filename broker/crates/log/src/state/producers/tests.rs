@@ -348,7 +348,7 @@ fn producer_that_begins_in_the_middle_of_its_sequence_is_deduplicated_also_from_
 
 #[test]
 fn idle_pairs_of_many_departed_clients_make_room_for_the_live_ones_of_a_new_client() {
-    let mut producers = Producers::new(160, 10 * RECENT_MS);
+    let mut producers = Producers::new(160, 10 * PRODUCER_RETRY_MS);
     let mut write = |id: u64, host: u8, time| {
         let owner = Account::of_client([10, 0, 0, host].into(), "pod");
         let announced = PairOwner { partition: P, producer: ProducerId(id), owner: owner.clone() };
@@ -364,6 +364,6 @@ fn idle_pairs_of_many_departed_clients_make_room_for_the_live_ones_of_a_new_clie
     }
 
     for count in 1..=10 {
-        assert_eq!(write(200 + count as u64, 255, RECENT_MS + 1), count);
+        assert_eq!(write(200 + count as u64, 255, PRODUCER_RETRY_MS + 1), count);
     }
 }

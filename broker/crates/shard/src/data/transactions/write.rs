@@ -26,6 +26,7 @@ use super::{
     open_transaction,
 };
 use crate::data::produce::batch_refusal;
+use crate::data::sequences::require_producer_room;
 use crate::lanes::batch::{CheckedBatch, NewBatch};
 use crate::lanes::inspection::{Inspected, RENAMED};
 use crate::lanes::seal::sealed_route;
@@ -304,6 +305,13 @@ impl ParticipantHandler<'_> {
                         AtomicRetry::New => {}
                     }
 
+                    let (log, writer) = (self.lanes[lane].log_mut(), (producer.id, &sender));
+                    require_producer_room(
+                        cx,
+                        log,
+                        writer,
+                        job.rest.batches.iter().map(|it| it.partition),
+                    )?;
                     let owner = log.transactions().owner_for(sender);
                     if let Some(partition) = job.rest.partitions().chain(job.group_partition).next()
                     {
@@ -329,11 +337,8 @@ impl ParticipantHandler<'_> {
                     Stage::Decided(refusal_as_result(written)?)
                 }
                 Stage::Decided(result) => {
-                    let outcome = if result.is_ok() {
-                        TransactionOutcome::Commit
-                    } else {
-                        TransactionOutcome::Abort
-                    };
+                    let outcome =
+                        result.map_or(TransactionOutcome::Abort, |()| TransactionOutcome::Commit);
                     let number = TransactionNumber::Atomic(number);
                     let end = TransactionEntry::End {
                         producer: producer.id,

@@ -332,6 +332,33 @@ fn batch_under_the_sequence_of_an_uncommitted_one_is_not_acknowledged_with_it() 
 }
 
 #[test]
+fn new_producers_wait_while_a_full_table_has_only_entries_that_a_retry_may_need() {
+    // The table holds 39 producers.
+    let mut world = World::with(1, |config| config.log.segment_bytes = 64 << 10);
+    let partition = create(&mut world, &[]);
+    let first = |producer| batch_of((producer, 0, 0), "first", 1);
+    for producer in 0..39 {
+        assert_eq!(produce_kafka(&mut world, 0, &first(producer)), Ok(producer as i64));
+    }
+
+    world.pass(Nanos::from_secs(290));
+    for producer in 100..200 {
+        let refused = produce_kafka(&mut world, 0, &first(producer));
+        assert_eq!(refused, Err(KafkaError::NOT_ENOUGH_REPLICAS));
+    }
+    let is_full = |fault: &Fault| matches!(fault, Fault::ProducersOfAccountEvicted { .. });
+    assert!(world.faults().iter().any(is_full));
+    assert_eq!(produce_kafka(&mut world, 0, &first(0)), Ok(0));
+    assert_eq!(produce_kafka(&mut world, 0, &batch_of((0, 0, 1), "second", 1)), Ok(39));
+    assert_eq!(produce_native(&mut world, partition, &batch("no id", 1)).offset(), Ok(Offset(40)));
+
+    world.pass(Nanos::from_secs(11));
+    let stored = (100..200).filter(|id| produce_kafka(&mut world, 0, &first(*id)).is_ok());
+    assert_eq!(stored.count(), 38);
+    assert_eq!(produce_kafka(&mut world, 0, &batch_of((0, 0, 1), "second", 1)), Ok(39));
+}
+
+#[test]
 fn batch_of_an_evicted_kafka_producer_is_appended_counted_and_reported() {
     // The table holds 39 producers.
     let mut world = World::with(1, |config| config.log.segment_bytes = 64 << 10);
@@ -343,6 +370,7 @@ fn batch_of_an_evicted_kafka_producer_is_appended_counted_and_reported() {
     };
     for producer in 1..=50 {
         assert_eq!(is_reported(&mut world), producer > 40, "{producer}");
+        world.pass(Nanos::from_secs(10));
         produce_kafka(&mut world, 0, &batch_of((producer, 0, 0), "first", 1)).unwrap();
     }
     assert_eq!(world.counter(0, "batches_unknown_producer"), 0);
@@ -353,7 +381,8 @@ fn batch_of_an_evicted_kafka_producer_is_appended_counted_and_reported() {
         Err(ErrorCode::UnknownProducer)
     );
     assert_eq!(produce_kafka(&mut world, 0, &second), Ok(50));
-    // This is the exception: a retry of an evicted producer is stored again.
+    // This is the exception: a retry after more than five minutes may be stored again.
+    world.pass(Nanos::from_secs(10));
     assert_eq!(produce_kafka(&mut world, 0, &batch_of((3, 0, 0), "first", 1)), Ok(51));
     assert_eq!(world.counter(0, "batches_unknown_producer"), 2);
     world.pass(Nanos::from_secs(17));

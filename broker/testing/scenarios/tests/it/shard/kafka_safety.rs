@@ -138,6 +138,7 @@ fn forgotten_producer_goes_on_where_a_batch_was_once_refused_and_then_stored_els
         let evicted_before = total(world, "producers_evicted");
         let table_size = total(world, "producers_max");
         for id in first_id..first_id + table_size {
+            world.pass(Nanos::from_secs(1));
             let mut other = batch("record", 1);
             set_producer(&mut other, ProducerId(id), 0, 0);
             assert_eq!(produce(world, second, &other).0, KafkaError::NONE);

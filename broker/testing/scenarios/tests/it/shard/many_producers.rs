@@ -1,5 +1,6 @@
 //! Tests the producer table at its real size, with two shards and default settings.
 
+use corelog_base::io::time::Nanos;
 use corelog_base::limits::{FRAME_BYTES_DEFAULT, PRODUCERS_MAX, SEGMENT_BYTES_DEFAULT};
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{PartitionPlace, Status, StatusReply};
@@ -64,6 +65,7 @@ fn retry_of_a_new_producer_is_recognized_after_200_000_short_lived_ones() {
     let client = world.client(0);
     let place = world.create_topic(client, "t", 1).places[0];
     for first in (0..200_000).step_by(1_000) {
+        world.pass(Nanos::from_secs(4));
         send(&mut world, &place, first..first + 1_000, false);
     }
     assert_eq!(total(&mut world, "producers_evicted"), 200_000 - PRODUCERS_MAX as u64);
@@ -81,6 +83,7 @@ fn batch_of_an_evicted_producer_is_not_declared_never_stored() {
     let client = world.client(0);
     let place = world.create_topic(client, "t", 1).places[0];
     for first in (0..PRODUCERS_MAX as u64 + 1_000).step_by(1_000) {
+        world.pass(Nanos::from_secs(4));
         send(&mut world, &place, first..first + 1_000, false);
     }
     let request = Produce::new(place.partition, Durability::QuorumDurable);

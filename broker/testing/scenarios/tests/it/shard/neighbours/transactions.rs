@@ -210,7 +210,7 @@ fn aborted_atomic_writes_hold_up_only_their_user_until_their_topic_is_deleted() 
 
     let superuser = users.world.superuser(0);
     users.call(superuser, &TopicDelete { purge: true, ..TopicDelete::of("table") }).unwrap();
-    users.world.pass(Nanos::from_secs(90));
+    users.world.pass(Nanos::from_secs(301));
     assert_eq!(crowding(&mut users.world), None);
     users.call(users.other, &atomic(101, 1, users.own)).unwrap();
 }
@@ -284,24 +284,35 @@ fn transactional_id_expires_after_the_configured_time() {
 }
 
 #[test]
-fn flood_of_producers_evicts_only_its_own() {
+fn flood_of_producers_delays_only_its_own() {
     let mut users = Users::with(|_| {});
-    // The victim fills the whole table, and its ids are interleaved with the flood's.
-    let ids = || (0..39).map(|number| 2 * number + 1);
+    // The victim's ids are interleaved with the flood's.
+    let ids = || (0..2).map(|number| 8 * number + 1);
     let offsets: Vec<_> = ids().map(|id| users.produce(users.shop, id).unwrap()).collect();
 
-    for first in [0, 200] {
+    for (first, expected) in [(0, 37), (200, 0)] {
+        let mut stored = 0;
         for id in (first..first + 200).step_by(4) {
-            users.produce(users.other, id).unwrap();
-            users.call(users.other, &atomic(id + 2, 1, users.own)).unwrap();
+            let written = users.call(users.other, &atomic(id + 2, 1, users.own));
+            for result in [users.produce(users.other, id).map(drop), written.map(drop)] {
+                assert!(matches!(result, Ok(()) | Err(ErrorCode::Overloaded)), "{result:?}");
+                stored += usize::from(result.is_ok());
+            }
         }
+        assert_eq!(stored, expected);
         users.restart();
     }
+    users.produce(users.shop, 101).expect("a small account uses the overdraft");
 
+    // The victim's entries are the oldest, but the flood evicts its own first.
+    users.world.pass(Nanos::from_secs(301));
+    for id in 1_000..1_020 {
+        users.produce(users.other, id).unwrap();
+    }
     let retried: Vec<_> = ids().map(|id| users.produce(users.shop, id).unwrap()).collect();
     assert_eq!(retried, offsets);
-    assert_eq!(users.produce(users.other, 100), Err(ErrorCode::UnknownProducer));
-    users.produce(users.shop, 100).expect("the evictions of others cast no doubt on a retry");
+    assert_eq!(users.produce(users.other, 4), Err(ErrorCode::UnknownProducer));
+    users.produce(users.shop, 4).expect("the evictions of others cast no doubt on a retry");
 }
 
 #[test]
@@ -315,18 +326,18 @@ fn next_leader_keeps_the_producers_of_an_application_beside_a_flood() {
         let client = world.connect(0);
         world.call(client, 1, &Hello::new(client_id));
         world.send(client, &produce(partition, DURABLE, 1, &batch_of((id, 0, 0), "record", 1)));
-        scene.wait(Connection { broker, client }).unwrap().ack().base_offset
+        scene.wait(Connection { broker, client }).map(|reply| reply.ack().base_offset)
     };
 
-    let offset = send(&mut scene, "shop", 0);
+    let offset = send(&mut scene, "shop", 0).unwrap();
     for id in 1..100 {
-        send(&mut scene, "flood", id);
-        if id == 50 {
+        assert_eq!(send(&mut scene, "flood", id).is_ok(), id < 39, "{id}");
+        if id == 20 {
             scene.fail_over(1);
         }
     }
-    assert_eq!(send(&mut scene, "shop", 0), offset);
-    assert_eq!(send(&mut scene, "flood", 1), Offset(100), "the table was full");
+    assert_eq!(send(&mut scene, "shop", 0), Ok(offset));
+    assert_eq!(send(&mut scene, "shop", 100), Ok(Offset(39)));
 }
 
 #[test]

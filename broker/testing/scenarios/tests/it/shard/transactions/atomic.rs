@@ -5,7 +5,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::entry::Entries;
 use corelog_protocol::ids::{PartitionId, ProducerId};
 use corelog_protocol::message::{
-    BESIDE_CONFIG, TopicConfig, TopicCreate, TopicCreateReply, TransactionWrite,
+    BESIDE_CONFIG, TopicConfig, TopicCreate, TopicCreateReply, TopicSettings, TransactionWrite,
 };
 use corelog_sim::cluster::Said;
 use corelog_sim::scene::topic_create;
@@ -185,7 +185,7 @@ fn atomic_writes_that_wait_for_a_slow_disk_and_cross_segments_stay_whole() {
 fn evicted_outcome_of_the_highest_producer_id_makes_only_its_own_retry_indeterminate() {
     const OUTCOMES_MAX: u64 = 8_192;
     const IN_FLIGHT: u64 = 64;
-    let mut scene = Scene::new();
+    let mut scene = Scene::with(TopicSettings::unlimited(3), |config| config.producer_retry_ms = 0);
     let partition = scene.partitions[1];
     let write = |id, sent_before| TransactionWrite {
         atomic_number: 1,

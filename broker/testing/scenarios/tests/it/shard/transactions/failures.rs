@@ -184,7 +184,7 @@ fn deposed_coordinator_answers_no_commit_of_a_producer_that_its_successor_has_fe
 /// KAFKA-9144.
 #[test]
 fn producer_with_an_open_transaction_is_not_evicted_by_many_others() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::with(TopicSettings::unlimited(3), |config| config.producer_retry_ms = 0);
     let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
     let crowded = scene.create(&topic_create("crowded", 3))[1];
     let first = producer.batch(partition, &["first"]);

@@ -1,0 +1,91 @@
+//! Makes room in a full producer table, without evicting an entry that a retry may still need.
+//!
+//! A Kafka client's retry is stored twice once its entry is gone. So a leader admits a new entry only if the table has
+//! space or an idle entry. Accounts that hold few entries may also use the overdraft, so that a flood of producers
+//! delays only its own account.
+
+use corelog_base::account::Account;
+
+use super::Producers;
+use crate::format::producers::{Pair, with_overdraft};
+use crate::state::transactions::Transactions;
+
+/// A batch up to this age, in ms, may still be retried. Clients time out after 2 to 5 minutes by default.
+pub const PRODUCER_RETRY_MS: i64 = 5 * 60_000;
+
+/// An eviction skips producer entries that have an open transaction, but no more than this many.
+const SPARED_MAX: usize = 64;
+
+impl Producers {
+    /// Whether `writer` may add `count` entries at the lane's time `time`, without evicting any that were used in the
+    /// last `retry_ms`.
+    pub(crate) fn admit(
+        &mut self,
+        writer: &Account,
+        count: usize,
+        time: i64,
+        retry_ms: i64,
+    ) -> bool {
+        // The more entries an account holds, the less it gets of the overdraft.
+        let held = self.by_age.owners().held_by(writer);
+        let limit = self.hard_limit(writer).saturating_sub(held).max(self.count_max);
+        let missing = count.saturating_sub(limit.saturating_sub(self.len()));
+
+        let cutoff = self.clock_at(time).saturating_sub(retry_ms);
+        let is_admitted =
+            self.by_age.oldest_first().take(missing).all(|at| self.slots[at].time <= cutoff);
+        if !is_admitted {
+            (self.last_full, self.crowded_owner) = (Some(time), writer.clone());
+        }
+        is_admitted
+    }
+
+    /// Evicts from a full table, so that `writer` can add a new producer entry.
+    pub(super) fn make_room(&mut self, writer: &Account, transactions: &Transactions) {
+        // One eviction makes space for the new producer entry. A second eviction repays the overdraft.
+        for _ in 0..2 {
+            if self.len() >= self.count_max {
+                let displaced = self.by_age.owners().displaced_by(writer);
+                self.evict_first(SPARED_MAX, transactions, |table| table.idle_entry(&displaced));
+            }
+        }
+
+        // Always enforce the limit, even if that evicts a recent entry or one with an open transaction. A handover, for
+        // example, cannot wait for room.
+        let limit = self.hard_limit(writer);
+        if self.len() >= limit {
+            self.evict_first(self.len(), transactions, |table| table.by_age.oldest());
+        }
+        self.evict_down_to(limit - 1);
+    }
+
+    /// A table has no overdraft unless some of its entries have known owners.
+    fn hard_limit(&self, writer: &Account) -> usize {
+        let has_owners = *writer != Account::Unknown || self.by_age.owners().name_bytes() > 0;
+        if has_owners { with_overdraft(self.count_max) } else { self.count_max }
+    }
+
+    /// An entry that no retry needs anymore, preferably one of this owner's.
+    fn idle_entry(&self, owner: &Account) -> Option<u32> {
+        let is_idle = |at: &u32| self.now.saturating_sub(self.slots[*at].time) >= PRODUCER_RETRY_MS;
+        self.by_age.oldest_of(owner).filter(is_idle).or(self.by_age.oldest().filter(is_idle))
+    }
+
+    /// Evicts the first of the `next` entries that has no open transaction. If such an entry were evicted and the
+    /// producer then retried a batch within the transaction, the batch would be stored twice.
+    fn evict_first(
+        &mut self,
+        spared_max: usize,
+        transactions: &Transactions,
+        next: impl Fn(&Self) -> Option<u32>,
+    ) {
+        for _ in 0..spared_max {
+            let Some(at) = next(self) else { return };
+            let Pair { partition, producer, .. } = self.slots[at].pair;
+            if transactions.get(producer).and_then(|open| open.first_offset(partition)).is_none() {
+                return self.evict(at);
+            }
+            self.touch(at);
+        }
+    }
+}
