@@ -103,6 +103,11 @@ impl SimMemory {
         self.used_max
     }
 
+    /// Bytes of the freed slots that are kept for reuse.
+    pub fn free_bytes(&self) -> usize {
+        self.free.iter().flatten().map(|index| self.buffers[*index as usize].bytes.len()).sum()
+    }
+
     pub fn allocations(&self) -> u64 {
         self.allocations
     }

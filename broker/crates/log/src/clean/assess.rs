@@ -17,6 +17,12 @@ use crate::store::segment::{CleaningState, IndexLocation, SealedSegment};
 /// entries often expire soon. A segment with less live data waits for a proportionally shorter time.
 const WAIT_TICKS: u64 = 120;
 
+/// A deleted partition takes about 500 bytes of memory as long as a segment has any of its batches, however small. So
+/// a segment with this many such partitions is sealed early, and each of them justifies copying `DELETED_PART_WORTH`
+/// bytes.
+pub(super) const DELETED_PARTS_MIN: u64 = 512;
+const DELETED_PART_WORTH: u64 = 128 << 10;
+
 pub struct Assessment {
     pub candidate: Candidate,
     /// The segment's new cleaning state, which the caller stores until the next tick.
@@ -101,7 +107,9 @@ impl Cleaner {
         // Normally a rewrite must free at least half of the segment, so that it frees as much as it writes. When disk
         // space is low, an eighth is enough.
         let eighths_max = if self.is_space_low { 7 } else { 4 };
-        let is_worthwhile = is_urgent || 8 * kept_bytes <= eighths_max * file_bytes;
+        let frees_memory =
+            sealed.deleted_parts >= DELETED_PARTS_MIN.max(kept_bytes / DELETED_PART_WORTH);
+        let is_worthwhile = is_urgent || frees_memory || 8 * kept_bytes <= eighths_max * file_bytes;
 
         let state = match sealed.cleaning {
             CleaningState::RetryAt(at) if now < at => sealed.cleaning,

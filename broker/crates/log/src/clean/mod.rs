@@ -152,7 +152,8 @@ impl Cleaner {
         let is_strict = compactor.superseded_in(active.first_lsn..Lsn(u64::MAX)).is_strict;
         let is_tainted =
             self.erasure.is_some_and(|erasure| erasure.is_active_tainted(active, partitions));
-        (is_strict || is_tainted) && !self.is_paused
+        let holds_deleted = active.deleted_parts(partitions) >= assess::DELETED_PARTS_MIN;
+        (is_strict || is_tainted || holds_deleted) && !self.is_paused
     }
 
     /// Looks for segments to drop or to rewrite.

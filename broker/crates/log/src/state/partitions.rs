@@ -1,8 +1,9 @@
 //! The lane's partitions: their offset bounds, their cached entries, and their data in the active segment.
 //!
-//! Each partition has an index in the list, called `at`, that stays the same for the life of the process.
+//! Each partition has an index in the list, called `at`, that stays the same until the partition is deleted and its
+//! data is gone. A new partition then takes over that index.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
 use corelog_protocol::ids::{Lsn, Offset, PartitionId};
@@ -246,6 +247,8 @@ pub struct Partitions {
     keeps_trimmed: bool,
     /// Number of deleted partitions that have no data left. Checkpoints and footers no longer list such partitions.
     gone: usize,
+    /// The indexes of the gone partitions that are no longer in `by_id`.
+    free: BTreeSet<u32>,
 }
 
 impl Partitions {
@@ -279,9 +282,39 @@ impl Partitions {
     }
 
     pub fn delete(&mut self, id: PartitionId) {
+        let Some(at) = self.find_existing(id, 0) else { return };
+        // The next count also visits the segments in which the partition's records had expired before.
+        self.change(at, |partition| {
+            (partition.deleted, partition.expiry.first_sequence) = (true, 0)
+        });
+    }
+
+    /// Lets [`Self::states`] drop a partition that has moved away, because its topic is purged.
+    pub fn end_retirement(&mut self, id: PartitionId) {
         if let Some(at) = self.find(id) {
-            self.change(at, |partition| partition.deleted = true);
+            self.change(at, |partition| partition.has_moved_away = false);
         }
+    }
+
+    /// Frees the indexes of the gone partitions, unless the tail cache or an uncommitted entry still refers to them.
+    pub fn forget_gone(&mut self) {
+        if self.gone == 0 {
+            return;
+        }
+        for (at, partition) in (0..).zip(&mut self.list) {
+            let is_unused =
+                partition.cached.is_empty() && partition.high_watermark >= partition.next_offset;
+            if partition.is_gone() && is_unused && self.free.insert(at) {
+                self.by_id.remove(&partition.id);
+                partition.cached = VecDeque::new();
+            }
+        }
+        while self.free.last().is_some_and(|at| *at as usize + 1 == self.list.len()) {
+            self.free.pop_last();
+            self.list.pop();
+        }
+        self.list.shrink_to(2 * self.list.len());
+        self.count_gone();
     }
 
     /// Deletes a partition, and keeps it in [`Self::states`]. Returns false if that had already been done.
@@ -338,12 +371,18 @@ impl Partitions {
 
     /// Like [`Self::ensure`], but returns the index.
     pub fn ensure_at(&mut self, id: PartitionId) -> u32 {
-        let next = self.list.len() as u32;
-        let at = *self.by_id.entry(id).or_insert(next);
-        if at == next {
-            let kept_from = self.keeps_trimmed.then_some(Offset(0));
-            self.list.push(Partition { kept_from, ..Partition::new(id) });
+        if let Some(at) = self.find(id) {
+            return at;
         }
+        let new =
+            Partition { kept_from: self.keeps_trimmed.then_some(Offset(0)), ..Partition::new(id) };
+        let at = self.free.pop_first().unwrap_or(self.list.len() as u32);
+        if (at as usize) < self.list.len() {
+            self.change(at, |gone| *gone = new);
+        } else {
+            self.list.push(new);
+        }
+        self.by_id.insert(id, at);
         at
     }
 
@@ -415,5 +454,24 @@ mod tests {
             partitions.states().iter().map(|state| (state.partition, state.deleted)),
         );
         assert_eq!(listed, [(moved.0, 1)]);
+
+        partitions.end_retirement(moved);
+        partitions.forget_gone();
+        assert!(partitions.list.is_empty());
+    }
+
+    #[test]
+    fn new_partition_takes_the_index_of_a_gone_one_and_an_old_hint_does_not_find_it() {
+        let mut partitions = Partitions::default();
+        let [gone, with_data, live, new] = [1, 2, 3, 4].map(PartitionId);
+        assert_eq!([gone, with_data, live].map(|id| partitions.ensure_at(id)), [0, 1, 2]);
+        partitions.add_bytes(1, 100);
+        partitions.delete(gone);
+        partitions.delete(with_data);
+        partitions.forget_gone();
+
+        assert_eq!([new, gone].map(|id| partitions.ensure_at(id)), [0, 3]);
+        assert_eq!(partitions.find_at(gone, 0), Some(3));
+        assert_eq!(partitions.live_count(), 4);
     }
 }

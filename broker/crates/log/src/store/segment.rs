@@ -236,6 +236,11 @@ impl ActiveSegment {
         &self.index_entries
     }
 
+    /// Number of deleted partitions with batches in this segment.
+    pub fn deleted_parts(&self, partitions: &Partitions) -> u64 {
+        self.touched.iter().filter(|at| partitions.list[**at as usize].deleted).count() as u64
+    }
+
     /// Builds the segment's index, assuming that the segment ends at this LSN.
     pub fn build_index(
         &mut self,
@@ -358,6 +363,8 @@ pub struct SealedSegment {
     /// Portion of `expired_bytes` that the last rewrite could not remove, because a log start offset falls inside a
     /// batch.
     pub stuck_bytes: u64,
+    /// Number of parts whose partition is deleted.
+    pub deleted_parts: u64,
     pub cleaning: CleaningState,
 }
 
@@ -397,6 +404,7 @@ impl SealedSegment {
             batch_bytes: index.partitions.iter().map(|part| part.bytes).sum(),
             expired_bytes: 0,
             stuck_bytes: 0,
+            deleted_parts: 0,
             cleaning: CleaningState::NotWorthwhile,
             index: Some(index),
             is_unused: is_empty,
@@ -443,6 +451,7 @@ impl SealedSegment {
         part.expired_bytes += more;
         self.expired_bytes += more;
         partition.expiry.bytes += more;
+        self.deleted_parts += u64::from(partition.deleted);
         part.next <= partition.expired_end()
     }
 

@@ -33,6 +33,13 @@ impl Log {
         self.set_thinning(partition, None);
     }
 
+    /// Deletes a partition of a purged topic, and the state of its queues.
+    pub fn purge_partition(&mut self, partition: PartitionId) {
+        self.partitions.end_retirement(partition);
+        self.delete_partition(partition);
+        self.delete_partition(partition.queue_state());
+    }
+
     /// A partition's bounds. Returns `None` if the partition is unknown or deleted, or the log failed before it was
     /// recovered.
     pub fn partition(&self, partition: PartitionId) -> Option<PartitionBounds> {
@@ -79,7 +86,7 @@ impl Log {
     }
 
     /// Returns the live bytes of each partition, starting at `position` in the partition list. A partition keeps its
-    /// position while the log is open.
+    /// position until it is deleted.
     pub fn live_partitions(&self, position: usize) -> impl Iterator<Item = (PartitionId, u64)> {
         let partitions = self.partitions.list.iter().skip(position);
         partitions

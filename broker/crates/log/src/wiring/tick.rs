@@ -56,6 +56,8 @@ impl Log {
             self.partitions.follow_restorable_starts(Some(image), is_committed);
         }
         self.segments.count_expired(&mut self.partitions);
+        self.partitions.forget_gone();
+        self.producers.release_idle(io.now.monotonic);
 
         // A rewrite reads its segments twice, and both passes must see the same scan results. So the compactor's tick
         // is skipped during a rewrite.

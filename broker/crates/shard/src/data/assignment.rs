@@ -121,14 +121,10 @@ impl Assignment<'_> {
 
     fn delete_from_logs(&mut self, topic: &Topic) {
         for (partition, _) in topic.partitions() {
-            topic.lanes_of(partition).for_each(|lane| self.delete_from_log(partition, lane));
+            for id in topic.lanes_of(partition) {
+                let Some(lane) = self.lanes.index_of(id) else { continue };
+                self.lanes[lane].log_mut().purge_partition(partition);
+            }
         }
-    }
-
-    fn delete_from_log(&mut self, partition: PartitionId, lane: LaneId) {
-        let Some(lane) = self.lanes.index_of(lane) else { return };
-        let log = self.lanes[lane].log_mut();
-        log.delete_partition(partition);
-        log.delete_partition(partition.queue_state());
     }
 }

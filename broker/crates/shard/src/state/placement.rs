@@ -153,6 +153,10 @@ impl ShardState {
             return self.remove_lane(cx, lane);
         };
         let rate = cx.view.state().settings().copy_bytes_per_second;
+        if record.erasure.is_some() {
+            // A follower may have copied batches of a purged topic since its log last rolled.
+            replica.drop_purged_partitions(cx.view);
+        }
         replica.log_mut().set_erasure(&mut cx.io(), record.erasure, rate);
         replica.drop_ended_move(cx, placement.disk_move);
         let Some(disk_move) = placement.disk_move else { return };

@@ -40,6 +40,7 @@ use std::ops::RangeInclusive;
 
 use by_age::ByAge;
 use corelog_base::account::Account;
+use corelog_base::io::time::Monotonic;
 use corelog_base::limits::PRODUCERS_MAX;
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::{SEQUENCE_MAX, advance_sequence};
@@ -141,6 +142,8 @@ pub struct Producers {
     last_append: Option<i64>,
     /// The table's own clock, in ms. It advances with the append times, but by at most half of `idle_ms_max` per batch.
     now: i64,
+    /// The value of `last_append` at the last tick, and since when this process has seen it.
+    quiet_since: (Option<i64>, Monotonic),
     forgotten: Forgotten,
     evicted: u64,
     last_full: Option<i64>,
@@ -159,6 +162,7 @@ impl Producers {
             idle_ms_max,
             last_append: None,
             now: 0,
+            quiet_since: Default::default(),
             forgotten: Forgotten::default(),
             evicted: 0,
             last_full: None,
@@ -485,6 +489,7 @@ impl Producers {
             last_full: self.last_full,
             crowded_owner: self.crowded_owner.clone(),
             announced: image.owners.announced.clone(),
+            quiet_since: self.quiet_since,
             ..Self::new(self.count_max, self.idle_ms_max)
         };
         self.set_count_max(image.count_max);

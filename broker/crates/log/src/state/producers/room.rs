@@ -5,6 +5,7 @@
 //! delays only its own account.
 
 use corelog_base::account::Account;
+use corelog_base::io::time::Monotonic;
 
 use super::Producers;
 use crate::format::producers::{Pair, with_overdraft};
@@ -57,6 +58,19 @@ impl Producers {
             self.evict_first(self.len(), transactions, |table| table.by_age.oldest());
         }
         self.evict_down_to(limit - 1);
+    }
+
+    /// Called at each tick. Rebuilds a table that has shrunk, in order to return its memory. Only batches advance the
+    /// table's clock, so the entries of a lane without batches expire here, by a clock that cannot jump.
+    pub(crate) fn release_idle(&mut self, now: Monotonic) {
+        if self.quiet_since.0 != self.last_append {
+            self.quiet_since = (self.last_append, now);
+        }
+        let is_expired =
+            self.len() > 0 && (now - self.quiet_since.1).as_millis() > self.idle_ms_max as u64;
+        if is_expired || self.slots.is_sparse() {
+            self.load(&self.image_of(|_| !is_expired));
+        }
     }
 
     /// A table has no overdraft unless some of its entries have known owners.

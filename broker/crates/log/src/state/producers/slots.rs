@@ -38,6 +38,11 @@ impl<T> Slots<T> {
         self.count - 1
     }
 
+    /// Whether several pages' worth of slots are free, and less than a quarter are used.
+    pub fn is_sparse(&self) -> bool {
+        self.free.len() > (4 * PAGE_SLOTS).max(self.count as usize / 4 * 3)
+    }
+
     /// Frees this slot for reuse.
     pub fn free(&mut self, slot: u32) {
         self.free.push(slot);

@@ -367,3 +367,21 @@ fn idle_pairs_of_many_departed_clients_make_room_for_the_live_ones_of_a_new_clie
         assert_eq!(write(200 + count as u64, 255, PRODUCER_RETRY_MS + 1), count);
     }
 }
+
+#[test]
+fn table_returns_the_memory_of_expired_producers_also_if_no_batch_follows() {
+    let mut producers = Producers::new(10_000, 1_000);
+    let at = |ms: u64| Monotonic(ms * 1_000_000);
+    (0..5_000).for_each(|id| record(&mut producers, &batch(id, 0, 0, 1), id, 0));
+    for sequence in 1..=3 {
+        record(&mut producers, &batch(7, 0, sequence, 1), 5_000, 500 * i64::from(sequence));
+    }
+    assert!(producers.slots.is_sparse());
+
+    producers.release_idle(at(5_000));
+    assert!(!producers.slots.is_sparse());
+    producers.release_idle(at(6_000));
+    assert_eq!(deduplicate(&producers, &batch(7, 0, 4, 1)), DedupResult::New);
+    producers.release_idle(at(6_001));
+    assert_eq!(producers.len(), 0);
+}
