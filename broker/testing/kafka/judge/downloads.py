@@ -178,11 +178,19 @@ def go_clients():
     return _go_program("clients")
 
 
-def history_in_go():
-    """A module of its own: franz-go would raise the versions of the libraries that the other programs test with."""
-    program = CACHE / "programs" / "history"
-    _run(PROGRAMS / "history", "go", "build", "-buildvcs=false", "-o", program, ".")
+def _go_program_in_own_module(name):
+    """franz-go and the latest Sarama would raise the versions of the libraries that the other programs test with."""
+    program = CACHE / "programs" / name
+    _run(PROGRAMS / name, "go", "build", "-buildvcs=false", "-o", program, ".")
     return program
+
+
+def history_in_go():
+    return _go_program_in_own_module("history")
+
+
+def defaults_in_go():
+    return _go_program_in_own_module("defaults")
 
 
 def kafka_python():
@@ -282,6 +290,10 @@ def transactions():
 
 def history_in_java():
     return _java_program("History", kafka(), PROGRAMS / "history")
+
+
+def defaults_in_java():
+    return _java_program("Defaults", kafka(), PROGRAMS / "defaults")
 
 
 def flink_job():

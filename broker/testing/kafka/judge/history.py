@@ -33,10 +33,11 @@ PROGRESS = (
 
 
 class Events:
-    """Follows the output of a running program."""
+    """Follows the output of a running program. `progress` has its roles, in the form of `PROGRESS`."""
 
-    def __init__(self, process):
+    def __init__(self, process, progress=PROGRESS):
         self._process = process
+        self._progress = progress
         self._numbers = defaultdict(list)
         self._highest = defaultdict(lambda: [-1] * PARTITIONS)
 
@@ -62,12 +63,12 @@ class Events:
 
     def mark(self):
         """The highest acknowledged number of each writer."""
-        return {role: max(self._highest[role, "acknowledged"]) for role in WRITERS}
+        return {writer: max(self._highest[writer, "acknowledged"]) for _, writer in self._progress.values()}
 
     def stalled_since(self, mark):
         """The roles that lack a number above the mark in some partition, with those partitions."""
         stalled = {}
-        for role, (kind, writer) in PROGRESS.items():
+        for role, (kind, writer) in self._progress.items():
             if behind := [partition for partition, number in enumerate(self._highest[role, kind]) if number <= mark[writer]]:
                 stalled[role] = behind
         return stalled

@@ -1,6 +1,6 @@
 """The suites by name. A suite is a function that takes a `Trial`, starts its cluster and adds results."""
 
-from . import clients, commands, connect, copier, debezium, differential, flink, go_tests, history, kafka_python, kills, librdkafka, mirror, shares, spring, streams, testssl
+from . import clients, commands, connect, copier, debezium, defaults, differential, flink, go_tests, history, kafka_python, kills, librdkafka, mirror, shares, spring, streams, testssl
 
 SUITES = {
     "short": clients.short,
@@ -11,6 +11,7 @@ SUITES = {
     "differential": differential.suite,
     "kills": kills.suite,
     "history": history.suite,
+    "defaults": defaults.suite,
     "shares": shares.suite,
     "streams": streams.suite,
     "copier": copier.suite,
