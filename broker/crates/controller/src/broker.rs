@@ -62,6 +62,9 @@ pub struct BrokerOptions {
     pub name: Option<Box<str>>,
     /// The broker's `tls.principal`, or `None` if the broker has no `tls.client_ca`.
     pub naming: Option<CertificateNaming>,
+    /// Whether the broker has `tls.client_ca` without `tls.principal`. Set only in its configuration, because it
+    /// registers the resulting `naming`: see [`crate::State::naming_of`].
+    pub has_default_naming: bool,
     pub listeners: Listeners,
     /// The broker's pools, which occupy its last shards. Brokers register their pools from cluster version 4 on.
     pub pools: Vec<Pool>,
@@ -190,6 +193,7 @@ impl Field for BrokerRecord {
             record.options = BrokerOptions {
                 name: read_optional(reader)?,
                 naming: read_optional(reader)?,
+                has_default_naming: false,
                 listeners: reader.get()?,
                 pools: Vec::new(),
             };

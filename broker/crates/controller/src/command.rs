@@ -573,6 +573,7 @@ mod tests {
                 pools: Vec::new(),
                 name: Some("b4:7421".into()),
                 naming: Some(CertificateNaming::Uri),
+                has_default_naming: false,
                 listeners: crate::listeners::Listeners {
                     native: [(outside, "[::1]:5".parse().unwrap())].into(),
                     kafka: [(

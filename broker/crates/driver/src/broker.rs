@@ -632,6 +632,7 @@ fn shard_configs(config: &Config, prepared: &Prepared) -> Result<Vec<ShardConfig
         options: BrokerOptions {
             name: name_resolution::own_name(&config.cluster).map(Into::into),
             naming: config.tls.naming(),
+            has_default_naming: config.tls.has_default_naming(),
             listeners: resources.further.advertised().clone(),
             pools: pools.clone(),
         },

@@ -35,7 +35,7 @@ impl AccessFindings {
         }
 
         if self.version != state.version() {
-            let own = cx.facts.own_record.options.naming.as_ref();
+            let own = state.naming_of(&cx.facts.own_record.options);
             self.version = state.version();
             self.found = [
                 waiting_naming(state, own),

@@ -174,6 +174,21 @@ fn mapped_certificate_never_has_the_name_of_a_user_with_a_password() {
 }
 
 #[test]
+fn new_cluster_tells_units_apart_unless_the_common_name_is_chosen() {
+    for brokers in [1, 3] {
+        let Some(folder) = real_directory() else { return };
+        let mut site = Site::start(folder.path(), brokers, "");
+        site.await_name(0, "prod", Ok(PROD));
+        eventually(PATIENCE, || site.add(Permission::Allow, PROD, "allow-prod"));
+        assert!(site.may_write("prod", "allow-prod"));
+        assert!(!site.may_write("test", "allow-prod"));
+
+        (0..brokers).for_each(|broker| site.restart_with(broker, "cn"));
+        site.await_name(0, "test", Ok("CN=shop"));
+    }
+}
+
+#[test]
 fn new_naming_waits_for_all_brokers_and_for_the_deny_that_it_would_void() {
     let Some(folder) = real_directory() else { return };
 

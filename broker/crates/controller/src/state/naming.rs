@@ -7,13 +7,14 @@
 //! `own` is always this broker's setting, or `None` if this broker has no `tls.client_ca`.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 use corelog_protocol::access::{Permission, Principal};
 use corelog_protocol::ids::BrokerId;
 
 use super::{Outcome, State};
 use crate::access::{AccessError, CertificateNaming};
-use crate::{BrokerRecord, Command};
+use crate::{BrokerOptions, BrokerRecord, Command};
 
 /// Why a broker's `tls.principal` is not in effect.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,7 +26,22 @@ pub enum NamingRefusal {
     VoidsDeny(Principal),
 }
 
+static WHOLE_SUBJECT: LazyLock<CertificateNaming> =
+    LazyLock::new(|| "DEFAULT".parse().expect("a valid mapping rule"));
+
 impl State {
+    /// The naming of brokers without a `tls.principal`: the whole subject, because certificates of different units may
+    /// share a common name. A cluster that was founded below version 6 has its ACL rules for common names.
+    fn default_naming(&self) -> &'static CertificateNaming {
+        if self.settings.founding == 0 { &CertificateNaming::CommonName } else { &WHOLE_SUBJECT }
+    }
+
+    /// The setting of a broker with these configured options. The default is unknown until the cluster is founded.
+    pub fn naming_of<'a>(&self, options: &'a BrokerOptions) -> Option<&'a CertificateNaming> {
+        let takes_default = options.has_default_naming && !self.lanes.is_empty();
+        options.naming.as_ref().or(takes_default.then(|| self.default_naming()))
+    }
+
     /// The certificate naming used for client logins. Returns `None` if mapping rules are configured but have never
     /// taken effect.
     pub fn certificate_naming<'a>(
@@ -111,11 +127,13 @@ impl State {
 #[cfg(test)]
 mod tests {
     use corelog_base::io::time::Wall;
+    use corelog_base::limits::CLUSTER_VERSION_0_7;
     use corelog_protocol::access::{Membership, Operation, Pattern, ResourceKind, Rule};
     use corelog_protocol::message::{AccessEdit, PasswordVerifier};
     use corelog_protocol::scram::{Mechanism, Verifier};
 
     use super::*;
+    use crate::boot::boot_command;
 
     fn secured() -> State {
         let verifier = Verifier::from_password(Mechanism::Sha256, b"secret", b"salt", 4096);
@@ -139,6 +157,23 @@ mod tests {
         state.apply(&state.naming_command(Some(&single)).expect("it is due"));
         assert_eq!(state.certificate_naming(None), Some(&whole));
         assert_eq!(State::from_image(&state.image()), Ok(state));
+    }
+
+    #[test]
+    fn default_is_the_whole_subject_unless_the_cluster_was_founded_below_version_6() {
+        let options = BrokerOptions { has_default_naming: true, ..BrokerOptions::default() };
+        let boot = boot_command(&[&BrokerRecord::for_test(BrokerId(1), 1)], 1, 1);
+        let upgrade = Command::Upgrade { version: CLUSTER_VERSION_0_7 };
+        let naming_after = |commands: &[&Command]| {
+            let mut state = State::default();
+            commands.iter().for_each(|command| _ = state.apply(command));
+            let state = State::from_image(&state.image()).unwrap();
+            state.naming_of(&options).map(ToString::to_string)
+        };
+
+        assert_eq!(naming_after(&[&upgrade]), None);
+        assert_eq!(naming_after(&[&boot, &upgrade]).unwrap(), "cn");
+        assert_eq!(naming_after(&[&upgrade, &boot.clone().with_founding(7)]).unwrap(), "DEFAULT");
     }
 
     #[test]

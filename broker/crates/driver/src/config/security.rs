@@ -46,22 +46,30 @@ pub struct TlsSettings {
     pub principal: PrincipalSetting,
 }
 
-/// The value of `tls.principal`: `cn`, `uri`, or Kafka's mapping rules.
+/// The value of `tls.principal`: `cn`, `uri`, Kafka's mapping rules, or empty for the cluster's default.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct PrincipalSetting(CertificateNaming);
+pub struct PrincipalSetting(Option<CertificateNaming>);
+
+impl PrincipalSetting {
+    /// Whether the value shows that the operator means to use client certificates. `cn` does not, because it is in the
+    /// files that `--print-config` of earlier releases has produced.
+    fn needs_certificates(&self) -> bool {
+        self.0.as_ref().is_some_and(|naming| *naming != CertificateNaming::CommonName)
+    }
+}
 
 impl TryFrom<String> for PrincipalSetting {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        text.parse().map(Self)
+        (!text.is_empty()).then(|| text.parse()).transpose().map(Self)
     }
 }
 
 impl From<PrincipalSetting> for String {
     fn from(setting: PrincipalSetting) -> Self {
-        setting.0.to_string()
+        setting.0.map_or_default(|naming| naming.to_string())
     }
 }
 
@@ -130,7 +138,7 @@ impl Config {
             (certificate, key),
             (key, certificate),
             (("tls.client_crl", is_set(&tls.client_crl)), client_ca),
-            (("tls.principal", tls.principal != PrincipalSetting::default()), client_ca),
+            (("tls.principal", tls.principal.needs_certificates()), client_ca),
             (keys, issuer),
             (keys, audience),
             (issuer, keys),
@@ -153,9 +161,11 @@ impl Config {
     }
 
     fn check_without_key(&self) -> Result<(), ConfigError> {
+        let unused =
+            TlsSettings { principal: self.tls.principal.clone(), ..TlsSettings::default() };
         let needs_key = [
             ("`security.plaintext_clients`", self.security.plaintext_clients),
-            ("[tls]", self.tls != TlsSettings::default()),
+            ("[tls]", self.tls != unused || self.tls.principal.needs_certificates()),
             ("[oauth]", self.oauth != OauthSettings::default()),
         ];
         if let Some((setting, _)) = needs_key.iter().find(|(_, is_given)| *is_given) {
@@ -208,9 +218,13 @@ impl TlsSettings {
     }
 
     /// Returns the rule that derives a principal from a client certificate, or `None` if the broker does not accept
-    /// client certificates.
+    /// client certificates or leaves the rule to the cluster.
     pub(crate) fn naming(&self) -> Option<CertificateNaming> {
-        is_set(&self.client_ca).then(|| self.principal.0.clone())
+        self.principal.0.clone().filter(|_| is_set(&self.client_ca))
+    }
+
+    pub(crate) fn has_default_naming(&self) -> bool {
+        is_set(&self.client_ca) && self.principal.0.is_none()
     }
 }
 

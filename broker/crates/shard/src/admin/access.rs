@@ -68,7 +68,8 @@ fn check_certificate_name(cx: &Cx<'_>, edit: &AccessEdit) -> Result<(), Refusal>
     let Some(principal) = edit.principal() else { return Ok(()) };
     let is_new =
         matches!(edit, AccessEdit::AddRule(_) | AccessEdit::AddMember(_) | AccessEdit::SetQuota(_));
-    if is_new && !cx.view.state().can_match(principal, cx.config.options.naming.as_ref()) {
+    let state = cx.view.state();
+    if is_new && !state.can_match(principal, state.naming_of(&cx.config.options)) {
         return Err(NEVER_MATCHES.about(Detail::Principal(principal.as_str().into())));
     }
     Ok(())

@@ -94,6 +94,8 @@ impl Controller {
         if self.metadata.state().settings().version < CLUSTER_VERSION_0_5 {
             record = self.record_without_pools(config);
         }
+        record.options.naming = self.metadata.state().naming_of(&config.options).cloned();
+        record.options.has_default_naming = false;
         // A broker with empty data directories may have dialed a cluster that is too old to decode broker options.
         if !self.metadata.state().has_minimum_version() {
             record.options = BrokerOptions::default();
@@ -228,7 +230,7 @@ impl Controller {
             return None;
         }
 
-        let single = (!config.is_clustered()).then(|| own_record(config));
+        let single = (!config.is_clustered()).then(|| self.record_to_register(config));
         let command = state.naming_command(single.as_ref());
         self.registration.naming_checked_at = command.is_none().then(|| state.version());
         command

@@ -232,7 +232,8 @@ pub(super) fn identify_certificate(
 }
 
 pub(super) fn certificate_naming<'a>(cx: &'a Cx<'_>) -> Option<&'a CertificateNaming> {
-    cx.view.state().certificate_naming(cx.config.options.naming.as_ref())
+    let state = cx.view.state();
+    state.certificate_naming(state.naming_of(&cx.config.options))
 }
 
 /// Whether the principal is a user with a password. A certificate is never mapped to such a user, because otherwise the
