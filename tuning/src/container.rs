@@ -6,18 +6,45 @@ use procfs_core::process::MountInfo;
 
 use crate::{Finding, Topic};
 
-/// Returns a warning if `directory`, an absolute path, will not outlive this process's container.
-pub fn check_directory(directory: &Path) -> Option<Finding> {
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
-    let place = transient_place(directory, &mounts)?;
-    Some(Topic::Directory.advice(format!(
-        "Data directory {path} is in {place}, so its records will be lost with the container: \
-         mount a persistent volume there, as with `--volume corelog:{path}`.",
-        path = directory.display()
-    )))
+/// Storage that is deleted together with its container.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransientPlace {
+    /// The container's writable layer.
+    RootFileSystem,
+    /// A volume that Docker or Podman has created for this container alone.
+    AnonymousVolume,
+    /// A Kubernetes volume that belongs to the pod.
+    EmptyDir,
 }
 
-fn transient_place(directory: &Path, mountinfo: &str) -> Option<&'static str> {
+impl TransientPlace {
+    /// Returns the place of `directory`, an absolute path, if it will not outlive this process's container.
+    pub fn of(directory: &Path) -> Option<Self> {
+        transient_place(directory, &std::fs::read_to_string("/proc/self/mountinfo").ok()?)
+    }
+
+    /// Describes the danger and its fix, as a sentence without its final period.
+    pub fn describe(self, directory: &Path) -> String {
+        let place = match self {
+            Self::RootFileSystem => "the container's own file system",
+            Self::AnonymousVolume => "an anonymous volume",
+            Self::EmptyDir => "an emptyDir volume",
+        };
+        format!(
+            "Data directory {path} is in {place}, so its records will be lost with the container: \
+             mount a persistent volume there, as with `--volume corelog:{path}`",
+            path = directory.display()
+        )
+    }
+}
+
+/// Returns a warning if `directory`, an absolute path, will not outlive this process's container.
+pub fn check_directory(directory: &Path) -> Option<Finding> {
+    let place = TransientPlace::of(directory)?;
+    Some(Topic::Directory.advice(format!("{}.", place.describe(directory))))
+}
+
+fn transient_place(directory: &Path, mountinfo: &str) -> Option<TransientPlace> {
     let mounts = mountinfo.lines().filter_map(|line| MountInfo::from_line(line).ok());
     // If two mounts share a mount point, the later one hides the earlier.
     let mount = mounts
@@ -30,11 +57,11 @@ fn transient_place(directory: &Path, mountinfo: &str) -> Option<&'static str> {
         |name: &str| name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
 
     if mount.mount_point == Path::new("/") && mount.fs_type.contains("overlay") {
-        Some("the container's own file system")
+        Some(TransientPlace::RootFileSystem)
     } else if volume.is_some_and(is_generated) {
-        Some("an anonymous volume")
+        Some(TransientPlace::AnonymousVolume)
     } else if mount.root.contains("/kubernetes.io~empty-dir/") {
-        Some("an emptyDir volume")
+        Some(TransientPlace::EmptyDir)
     } else {
         None
     }
@@ -55,9 +82,9 @@ mod tests {
         );
         let place = |path| transient_place(Path::new(path), &container);
         assert_eq!(place("/named/1"), None);
-        assert_eq!(place("/named-too"), Some("the container's own file system"));
-        assert_eq!(place("/anonymous"), Some("an anonymous volume"));
-        assert_eq!(place("/scratch"), Some("an emptyDir volume"));
+        assert_eq!(place("/named-too"), Some(TransientPlace::RootFileSystem));
+        assert_eq!(place("/anonymous"), Some(TransientPlace::AnonymousVolume));
+        assert_eq!(place("/scratch"), Some(TransientPlace::EmptyDir));
 
         let host = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 0:50 / /data rw - overlay overlay rw";
         assert_eq!(transient_place(Path::new("/data"), host), None);

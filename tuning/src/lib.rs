@@ -16,6 +16,7 @@ mod sizing;
 use std::path::PathBuf;
 
 pub use cgroup::Cgroup;
+pub use container::TransientPlace;
 pub use device::BlockDevice;
 pub use facts::{
     DirectoryFacts, HostFacts, allowed_cores, core_list, free_bytes, parse_cores, pin_thread,

@@ -49,7 +49,7 @@ Exit codes:
   72  the identity file is damaged
   73  the disk is full
   74  fewer cores than shards
-  75  a data directory is not writable, not mounted, or is missing its subdirectories
+  75  a data directory is not writable, not mounted, not persistent, or has lost its data
   76  the runtime failed
   77  the graceful stop took too long";
 
@@ -118,8 +118,8 @@ struct Arguments {
     /// directory. The startup error shows the number. This option discards no records.
     #[arg(long, value_name = "NUMBER")]
     lost_disk: Vec<u8>,
-    /// For application tests: accepts data directories on tmpfs, where acknowledged records are not durable. Defaults
-    /// to one shard and small segments.
+    /// For application tests: accepts data directories that do not last, on tmpfs or in a container without a
+    /// persistent volume. Defaults to one shard and small segments.
     #[arg(long)]
     volatile: bool,
     /// Validates the configuration, checks it against this process's cores and cgroup, and exits.
@@ -415,14 +415,6 @@ fn read_config(arguments: &Arguments) -> Result<Config, StartError> {
     config.lost_disks.clone_from(&arguments.lost_disk);
 
     if arguments.volatile {
-        if !config.cluster.brokers.is_empty() {
-            return Err(ConfigError(
-                "A member of a cluster cannot be --volatile: its memory would \
-                count as a disk. Use --local-cluster."
-                    .into(),
-            )
-            .into());
-        }
         config.make_volatile();
         config.cluster.marker = PathBuf::new();
     } else if let Some(file) = &arguments.config {

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use std::sync::{Condvar, Mutex};
 use std::{env, io, thread};
 
-use corelog_tuning::DirectoryFacts;
+use corelog_tuning::{DirectoryFacts, TransientPlace};
 pub use process::TestProcess;
 use rustix::process::{Resource, getrlimit};
 use tempfile::TempDir;
@@ -57,7 +57,12 @@ pub fn real_directory() -> Option<TempDir> {
     for parent in &parents {
         let Ok(directory) = tempfile::tempdir_in(parent) else { continue };
         let facts = DirectoryFacts::gather(directory.path());
-        if facts.error.is_none() && facts.direct_io_error.is_none() {
+        // A broker refuses a container's temporary volumes.
+        let is_lasting = matches!(
+            TransientPlace::of(directory.path()),
+            None | Some(TransientPlace::RootFileSystem)
+        );
+        if facts.error.is_none() && facts.direct_io_error.is_none() && is_lasting {
             return Some(directory);
         }
     }

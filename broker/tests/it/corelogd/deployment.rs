@@ -11,7 +11,7 @@ use corelog_testhost::{TestProcess, skip};
 use seccompiler::BpfProgram;
 use serde_json::{Value, json};
 
-use super::write_config;
+use super::{refusal, write_config};
 use crate::support::{PATIENCE, eventually, real_directory};
 
 /// System calls to remove from the profile, for each backend.
@@ -146,6 +146,41 @@ fn volatile_broker_serves_from_tmpfs() {
         let directory = tempfile::tempdir_in(&shm.path).unwrap();
         serves_through_a_restart(directory.path(), &["--volatile"], forbidden);
     }
+}
+
+#[test]
+fn new_broker_in_an_anonymous_volume_starts_only_if_it_is_volatile() {
+    let Some(directory) = real_directory() else { return };
+    let config = write_config(directory.path(), "");
+    let volume = directory.path().join("5f".repeat(32)).join("_data");
+    let data = directory.path().join("data");
+    [&volume, &data].into_iter().for_each(|folder| std::fs::create_dir_all(folder).unwrap());
+    let in_container = |program: &[&str]| {
+        let mut command = Command::new("unshare");
+        command.args([
+            "--map-root-user",
+            "--mount",
+            "sh",
+            "-c",
+            r#"mount --bind "$1" "$2" && shift 2 && exec "$@""#,
+        ]);
+        command.arg("sh").args([&volume, &data]).args(program);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command
+    };
+    if !in_container(&["true"]).status().is_ok_and(|status| status.success()) {
+        return skip("this user cannot create a mount namespace");
+    }
+
+    let broker = [env!("CARGO_BIN_EXE_corelogd"), "--config", config.to_str().unwrap()];
+    let first_line =
+        |options: &[&str]| TestProcess::start(in_container(&broker).args(options)).first_line();
+    assert_eq!(first_line(&[]), "");
+    let sentence = refusal(&in_container(&broker).output().unwrap(), FatalReason::Directory);
+    assert!(sentence.contains("anonymous volume") && sentence.contains("--volatile"), "{sentence}");
+
+    assert!(first_line(&["--volatile"]).starts_with("corelogd listens"));
+    assert!(first_line(&[]).starts_with("corelogd listens"), "existing records stay readable");
 }
 
 #[test]

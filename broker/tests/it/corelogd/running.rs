@@ -207,9 +207,11 @@ fn each_insecure_listener_warns_once() {
     let broker = Process::start(
         &write_config(directory.path(), "listen = \"0.0.0.0:0\"\nkafka.listen = \"0.0.0.0:0\""),
         |it| unsafe {
-            it.arg("--insecure").pre_exec(|| match libc::unshare(libc::CLONE_NEWNET) {
-                0 => Ok(()),
-                _ => Err(std::io::Error::last_os_error()),
+            it.args(["--insecure", "--volatile"]).pre_exec(|| {
+                match libc::unshare(libc::CLONE_NEWNET) {
+                    0 => Ok(()),
+                    _ => Err(std::io::Error::last_os_error()),
+                }
             })
         },
     );

@@ -104,7 +104,8 @@ pub struct Config {
     /// The numbers of the data directories that are permanently lost. Not read from the file.
     #[serde(skip)]
     pub lost_disks: Vec<u8>,
-    /// Accepts data directories on tmpfs. Not read from the file. See [`Config::make_volatile`].
+    /// Accepts data directories on tmpfs, or that end with their container. Not read from the file.
+    /// See [`Config::make_volatile`].
     #[serde(skip)]
     pub is_volatile: bool,
 }

@@ -17,7 +17,7 @@ use corelog_controller::State;
 use corelog_keys::Keyring;
 use corelog_protocol::ids::ClusterId;
 use corelog_runtime::IoBackend;
-use corelog_tuning::{Cgroup, Finding, HostFacts, Sizing, Topic, Wanted};
+use corelog_tuning::{Cgroup, Finding, HostFacts, Sizing, Topic, TransientPlace, Wanted};
 use socket2::Socket;
 
 use super::fatal::FatalReason;
@@ -202,6 +202,11 @@ fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
         ..wanted(config, 1)
     });
     if config.is_volatile && report.directories.iter().all(|it| it.file_system == "tmpfs") {
+        if !config.cluster.brokers.is_empty() && !config.lists_all_brokers {
+            let sentence = "A member of a cluster cannot keep its data on tmpfs: its memory would count as a disk. Use \
+                --local-cluster.";
+            return Err(ConfigError(sentence.into()).into());
+        }
         report.findings.retain(|finding| finding.topic != Topic::DirectIo);
         tracing::warn!("volatile: the data is on tmpfs, so no acknowledgment is durable");
     }
@@ -211,6 +216,9 @@ fn acquire(config: &Config) -> Result<(Resources, Vec<Finding>), StartError> {
     let may_be = |topic| has_started && topic == Topic::FreeSpace;
     let refusal = report.findings.iter().find(|finding| finding.refusal && !may_be(finding.topic));
     refuse_if(refusal)?;
+    if !has_started && !config.is_volatile {
+        directories.iter().try_for_each(|path| check_lasting(config, path))?;
+    }
     let sizing = report.sizing;
     config.pools_within(sizing.cores.len())?;
     let locks = directories.iter().map(lock).collect::<Result<Vec<_>, _>>()?;
@@ -306,6 +314,20 @@ pub(super) fn check_mounted(path: &Path) -> Result<(), StartError> {
             mount_point: mount_point.to_owned(),
         }),
         _ => Ok(()),
+    }
+}
+
+/// Refuses a new data directory that would be deleted together with its container.
+fn check_lasting(config: &Config, path: &Path) -> Result<(), StartError> {
+    // A broker on loopback serves only its own container, such as a developer's, and ends together with its clients.
+    let is_private = config.addresses_beyond_loopback().next().is_none();
+    match TransientPlace::of(path) {
+        None => Ok(()),
+        Some(TransientPlace::RootFileSystem) if is_private => Ok(()),
+        Some(place) => Err(StartError::Host {
+            reason: FatalReason::Directory,
+            sentence: format!("{}, or accept that with --volatile.", place.describe(path)),
+        }),
     }
 }
 
