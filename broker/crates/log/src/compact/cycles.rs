@@ -33,7 +33,7 @@ use crate::format::housekeeping::{CompactionOffset, HousekeepingImage, Tombstone
 use crate::format::transactions::StoredRange;
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
-use crate::step::{Compaction, LogConfig, Thinning};
+use crate::step::{Compaction, LogConfig, Startup, Thinning};
 
 /// The inputs from which the leader plans compaction cycles.
 pub struct CyclePlanner<'a> {
@@ -127,6 +127,7 @@ impl CyclePlanner<'_> {
         let scan_result = progress.scan_result();
         let purge_end = if policy.lag_ms_min == 0 { stable_end } else { scan_result.end };
 
+        let grace_ms = Startup::safe_age_ms(self.config.startup, policy.tombstone_ms, self.now);
         match compaction_offset.tombstones {
             Tombstones::None if scan_result.has_tombstones && is_new_period => {
                 self.begin_purge(compaction_offset, scan_result.end);
@@ -141,7 +142,7 @@ impl CyclePlanner<'_> {
                 }
             }
             Tombstones::InGrace { end, since }
-                if self.time >= since.saturating_add_unsigned(policy.tombstone_ms)
+                if self.time >= since.saturating_add_unsigned(grace_ms)
                     && !self.bucket.needs_tombstones(partition, Offset(end)) =>
             {
                 // From this cycle on, scans count these tombstones as superseded.

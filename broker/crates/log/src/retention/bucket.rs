@@ -12,7 +12,7 @@ use crate::read::BucketReads;
 use crate::state::clock::corrected_time_max;
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
-use crate::step::LogConfig;
+use crate::step::{LogConfig, Startup};
 
 type FoundStarts = Result<Vec<(PartitionId, Offset)>, BucketError>;
 
@@ -50,8 +50,10 @@ impl BucketExpiry {
         let Some(index) = bucket_reads.index(config, tail, now.monotonic) else { return };
 
         let steps = tail.housekeeping.clock_steps.clone();
+        let startup = config.startup;
         self.search = Some(Job::new(async move {
             let is_older = |lsns, append_time, age_ms| {
+                let age_ms = Startup::safe_age_ms(startup, age_ms, now.monotonic);
                 is_clock_confirmed
                     && corrected_time_max(&steps, lsns, append_time, time)
                         < time.saturating_sub_unsigned(age_ms)

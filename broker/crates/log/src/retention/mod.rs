@@ -25,7 +25,7 @@ use crate::format::{blocks, footer};
 use crate::state::clock::corrected_time_max;
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::starts::{LogStarts, PendingStarts};
-use crate::step::{Common, Io, Purpose};
+use crate::step::{Common, Io, Purpose, Startup};
 use crate::store::segment::IndexLocation;
 use crate::store::segments::Segments;
 
@@ -138,6 +138,7 @@ impl Retainer {
                 self.expire_by_size(segments, partition, bytes);
             }
             if let Some(age_ms) = retention.age_ms.filter(|_| common.config.is_clock_confirmed) {
+                let age_ms = Startup::safe_age_ms(common.config.startup, age_ms, io.now.monotonic);
                 let sequence = self.expire_by_age(segments, &footer, partition, age_ms, time);
                 needed = needed.min(sequence.unwrap_or(needed));
             }

@@ -18,15 +18,13 @@ use corelog_base::io::time::Now;
 use corelog_protocol::ids::Lsn;
 
 use crate::format::housekeeping::ClockStep;
+use crate::step::DOWNTIME_MS_MAX;
 
 /// If the wall clock differs from the expected time by at most this many ms, the difference counts as drift rather than
 /// a jump.
 const DRIFT_MS_MAX: u64 = 2_000;
 /// A leader never goes longer than this many ms without appending an entry.
 pub const IDLE_MS_MAX: i64 = 24 * 3_600_000;
-/// Longest pause that counts as downtime, in ms. After a restart, a leader cannot tell whether it was down for a long
-/// time or whether its clock is ahead, so it treats any longer pause as a clock jump.
-const DOWNTIME_MS_MAX: i64 = 7 * IDLE_MS_MAX;
 const STEPS_MAX: usize = 64;
 
 /// A leader's clock. It follows the wall clock, except for jumps that are not recorded yet.

@@ -13,6 +13,7 @@ use corelog_protocol::ids::{ClusterId, Incarnation, LaneId};
 use corelog_remote_log::Bucket;
 
 use super::settings::LogSettings;
+use super::startup::Startup;
 
 /// A partition's retention limits, by time and by size. The size limit may be exceeded by up to one segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -134,6 +135,8 @@ pub struct LogConfig {
     /// False while the wall clock may be ahead of the other brokers' clocks. Time-based retention and compaction by key
     /// are paused meanwhile.
     pub is_clock_confirmed: bool,
+    /// Set by a recovery that finds entries. Delays their expiry, in case the clock is ahead.
+    pub startup: Option<Startup>,
     /// The log's access to the bucket, or `None` if the cluster has no bucket.
     pub bucket: Option<BucketAccess>,
     /// The owner that is encoded in this log's disk request ids ([`crate::OpIds`]). Unique among a shard's logs.
@@ -220,6 +223,7 @@ impl LogConfig {
             accepts_lost_files: false,
             must_exist: false,
             is_clock_confirmed: true,
+            startup: None,
             bucket: None,
             owner,
             segment_bytes: settings.segment_bytes,

@@ -20,6 +20,7 @@ mod pace;
 mod producer_info;
 mod requester;
 mod settings;
+mod startup;
 mod ticks;
 
 pub use common::{Common, Purpose};
@@ -40,4 +41,5 @@ pub use pace::{Pace, Priority};
 pub use producer_info::ProducerInfo;
 pub use requester::Requester;
 pub use settings::{BucketConfig, FlushMethod, LogSettings};
+pub use startup::{DOWNTIME_MS_MAX, Startup};
 pub use ticks::Ticks;

@@ -53,6 +53,37 @@ fn clock_that_jumps_by_a_century_changes_no_age() {
 }
 
 #[test]
+fn records_survive_startups_with_a_clock_that_is_ahead_until_it_has_lasted_for_an_hour() {
+    let restarted = |disk: Disk, wall: i64| {
+        let mut rig = Rig::new(config(), disk);
+        rig.now.wall.0 = wall;
+        rig.log.open_partition(P, Retention { age_ms: Some(5 * DAY as u64), bytes: None });
+        rig.run();
+        rig
+    };
+    let start_after = |rig: &mut Rig, minutes: u32| {
+        rig.pass_times(minutes, 60_000);
+        rig.log.partition(P).unwrap().log_start.0
+    };
+    let mut rig = restarted(Disk::new(), TODAY);
+    write(&mut rig);
+
+    // The second startup finds an entry with the wrong time, and so sees no pause.
+    for _ in 0..2 {
+        rig = restarted(rig.shut_down(), TODAY + 6 * DAY);
+        assert_eq!(start_after(&mut rig, 1), 0);
+    }
+    assert_eq!(start_after(&mut rig, 58), 0);
+
+    let mut rig = restarted(rig.shut_down(), TODAY + DAY / 24);
+    assert_eq!(start_after(&mut rig, 120), 0);
+
+    let mut rig = restarted(rig.shut_down(), TODAY + 11 * DAY / 2);
+    assert_eq!(start_after(&mut rig, 59), 0);
+    assert_eq!(start_after(&mut rig, 3), 1);
+}
+
+#[test]
 fn record_that_shares_an_index_entry_with_one_before_two_jumps_keeps_its_age() {
     let mut rig = started(Disk::new(), TODAY);
     // The batches share a write group, since a block between them would end the index entry.

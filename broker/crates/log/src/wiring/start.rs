@@ -10,7 +10,7 @@
 //! bound on their position.
 
 use corelog_base::io::disk::DiskDone;
-use corelog_base::io::time::Monotonic;
+use corelog_base::io::time::Now;
 use corelog_base::lane_log::Resume;
 
 use crate::Log;
@@ -18,7 +18,7 @@ use crate::format::WRITE_GROUPS_START;
 use crate::recover::{Recovered, Recovery, RecoveryContext};
 use crate::state::snapshot::LaneSnapshot;
 use crate::state::tail::Tail;
-use crate::step::{Io, LogEvent, LogFailure, Phase};
+use crate::step::{Io, LogEvent, LogFailure, Phase, Startup};
 
 impl Log {
     /// Starts recovery, which ends with [`LogEvent::Recovered`] or [`LogEvent::Failed`].
@@ -97,13 +97,15 @@ impl Log {
         }
         if let Some(recovery) = self.recovery.take() {
             let recovered = recovery.finish(cx);
-            self.on_recovered(io.now.monotonic, recovered);
+            self.on_recovered(io.now, recovered);
         }
     }
 
     /// Applies the result of recovery. A replicated log may then have to wait until it learns its role. Any other log
     /// prepares its first segment.
-    fn on_recovered(&mut self, now: Monotonic, recovered: Recovered) {
+    fn on_recovered(&mut self, now: Now, recovered: Recovered) {
+        self.common.config.startup = Startup::after(recovered.append_time, now);
+        let now = now.monotonic;
         self.partitions.count_gone();
         self.producers = recovered.producers;
         self.tail = Tail {
