@@ -5,13 +5,17 @@
 //! | step | the lane's leader |
 //! | --- | --- |
 //! | `Prepare` | uploads until little is left |
-//! | `Hold` | notes the ends of its transaction journals, and briefly holds back appends to them |
+//! | `Hold` | notes the ends of its transaction journals, and briefly holds back appends to all journals |
 //! | `Take` | takes a checkpoint at the end of its log, which is the cut |
 //! | `Store` | checks that the journals have not changed, uploads up to the cut, and commits the root |
 //!
 //! These steps guarantee that no transaction coordinator made a decision between the first lane's cut and the last. For
 //! transactions, a restore is therefore no different from a power loss in which some messages were lost. Safety comes
 //! only from the check in `Store`. Holding back appends only makes the check pass more often.
+//!
+//! The journals of groups and queues must not grow between a lane's `Hold` and its `Take`, or the lane abandons the
+//! attempt. Every commit of an offset and every accepted job in a cut is then older than all cuts. The same is true of
+//! any output that was acknowledged before it, so a restored pipeline may repeat records, but never skips them.
 //!
 //! A leader must do all steps without losing leadership in between. If it can commit the root, that proves that no
 //! other leader has changed a journal in the meantime. Any message may be lost or duplicated.

@@ -137,6 +137,20 @@ impl Log {
         self.uploads().prepare_point(io, generation)
     }
 
+    /// Keeps the state of groups and queues out of the log until the cut is taken, but at most until this time.
+    pub fn hold_state(&mut self, until: Monotonic) {
+        self.uploader.point_mut().hold_state(until);
+    }
+
+    pub fn holds_state(&self) -> bool {
+        self.uploader.point().holds_state()
+    }
+
+    /// Must return true before the state of a group or a queue is appended. See [`Self::hold_state`].
+    pub fn admit_state(&mut self, now: Monotonic) -> bool {
+        self.uploader.point_mut().admit_state(now)
+    }
+
     /// Takes the cut at the end of the log. Returns false if the restore point is abandoned.
     pub fn take_cut(&mut self, io: &mut Io<'_>, attempt: u64) -> bool {
         self.uploads().advance(io);

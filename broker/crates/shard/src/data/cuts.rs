@@ -12,7 +12,7 @@ use crate::Cx;
 use crate::hosted::transactions::Coordinators;
 use crate::lanes::Lanes;
 
-/// Maximum time for which the transaction journals are held back.
+/// Maximum time for which the journals of transactions, groups and queues are held back.
 const HOLD_MAX: Nanos = Nanos::from_millis(250);
 /// An attempt is abandoned after this many ticks without a message. A process pause counts as one tick.
 const SILENT_TICKS_MAX: u32 = 50;
@@ -80,6 +80,7 @@ impl Cuts {
             CutStep::Hold if is_new => {
                 cut.journal_records = coordinators.journal_records(log);
                 coordinators.hold_journals(index, now + HOLD_MAX);
+                log.hold_state(now + HOLD_MAX);
                 Some(CutMessage::Done(step))
             }
             CutStep::Take if is_new && !log.take_cut(&mut cx.io(), attempt) => {

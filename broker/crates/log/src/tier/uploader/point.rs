@@ -8,6 +8,7 @@
 //! checks the cuts before any of them is uploaded. The restore point is abandoned if an upload fails or the leadership
 //! ends.
 
+use corelog_base::io::time::Monotonic;
 use corelog_protocol::ids::Lsn;
 use corelog_remote_log::LogStarts;
 use corelog_remote_log::point::LanePoint;
@@ -31,6 +32,8 @@ pub enum CutProgress {
 #[derive(Debug, Default)]
 pub struct RestorePoint {
     step: Step,
+    /// Set until the cut is taken: the time until which the state of groups and queues waits for the cut.
+    holds_state_until: Option<Monotonic>,
     /// The last attempt whose cut this leader has uploaded, and the log start offsets at that cut.
     last_stored: Option<(u64, RestorableStarts)>,
 }
@@ -77,6 +80,22 @@ impl RestorePoint {
         matches!(self.step, Step::Preparing)
     }
 
+    pub fn hold_state(&mut self, until: Monotonic) {
+        self.holds_state_until = self.is_preparing().then_some(until);
+    }
+
+    pub fn holds_state(&self) -> bool {
+        self.holds_state_until.is_some()
+    }
+
+    /// Whether the state of a group or a queue may be appended now. If the cut is overdue, it is abandoned instead.
+    pub fn admit_state(&mut self, now: Monotonic) -> bool {
+        if self.holds_state_until.is_some_and(|until| until <= now) {
+            self.abandon();
+        }
+        !self.holds_state()
+    }
+
     /// Takes the cut at the end of the log. Returns false if the restore point is abandoned.
     pub fn take_cut(
         &mut self,
@@ -86,6 +105,7 @@ impl RestorePoint {
         partitions: &Partitions,
         producers: &Producers,
     ) -> bool {
+        self.holds_state_until = None;
         let (Step::Preparing, Some(image)) = (&self.step, &tail.housekeeping.tier) else {
             return false;
         };
@@ -208,6 +228,6 @@ impl RestorePoint {
     }
 
     pub fn abandon(&mut self) {
-        self.step = Step::None;
+        (self.step, self.holds_state_until) = (Step::None, None);
     }
 }

@@ -324,7 +324,7 @@ impl Cut {
     fn advance(&mut self, run: &mut Run<'_, '_>) -> Option<Result<(), String>> {
         if let Some(lane) = self.void {
             return Some(Err(format!(
-                "lane {lane} has given up: its leader has changed, an upload has failed, or a transaction \
+                "lane {lane} has given up: its leader has changed, an upload has failed, or a commit \
                  or the cleaner has changed it during the cut"
             )));
         }

@@ -243,7 +243,9 @@ impl HostedPartition {
     /// When the next run is due, unless a request, a commit or a read comes first.
     fn next_deadline(&self, cx: &Cx<'_>, lane: &Lane) -> Monotonic {
         let (now, state) = (cx.now.monotonic, self.host.machine());
-        let is_room_near = lane.is_busy() || lane.log().disk_state() == DiskState::Full;
+        let is_room_near = lane.is_busy()
+            || lane.log().holds_state()
+            || lane.log().disk_state() == DiskState::Full;
         let tick = if self.host.has_backlog() && is_room_near { BUSY_TICK } else { TICK };
         let deadlines = [
             self.host.next_deadline(now),

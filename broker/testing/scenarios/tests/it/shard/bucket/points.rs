@@ -7,7 +7,8 @@ use corelog_base::io::time::Nanos;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
-    BucketAction, BucketOperate, DeleteRecords, TRANSACTIONS_TOPIC, transaction_home,
+    BucketAction, BucketOperate, DeleteRecords, QueueAck, QueueFetch, TRANSACTIONS_TOPIC,
+    transaction_home,
 };
 use corelog_remote_log::cut::{CutMessage, CutStep};
 use corelog_restore::{PointChoice, Request, RestoreError};
@@ -69,6 +70,42 @@ fn transaction_that_is_decided_between_the_cuts_of_two_lanes_voids_the_attempt()
 
     let mut restored = scene.drill();
     assert_eq!(partitions.map(|partition| restored.values(partition)), [["half"]; 2]);
+}
+
+/// Writes an output to a lane that has taken its cut, and then lets `record_progress` use one that has not.
+fn output_then_progress(scene: &mut Scene, record_progress: impl FnOnce(&mut Scene)) {
+    let early = scene.partitions[scene.cluster.metadata_leader().unwrap()];
+    let (_, version) = stall_point(scene, CutStep::Take);
+    scene.produce(early, "output");
+    record_progress(scene);
+    scene.cluster.stop_withholding();
+    scene.await_point(version);
+
+    assert_eq!(scene.drill().values(early), ["output"]);
+}
+
+#[test]
+fn point_with_a_commit_of_a_group_has_the_output_before_it() {
+    let mut scene = Scene::with_bucket();
+    let late = (scene.cluster.metadata_leader().unwrap() + 1) % 3;
+    let (group, input) = (scene.group_at(late), scene.partitions[late]);
+    scene.produce(input, "input");
+
+    output_then_progress(&mut scene, |scene| scene.commit_offset(&group, input, 1));
+    assert_eq!(scene.drill().committed_offset(&group, input), Some(1));
+}
+
+#[test]
+fn point_with_an_accepted_job_has_the_output_before_it() {
+    let mut scene = Scene::with_bucket();
+    let jobs = scene.partitions[(scene.cluster.metadata_leader().unwrap() + 1) % 3];
+    let job = scene.lease_new_job(jobs);
+    let acks =
+        vec![QueueAck { lease: job.lease, first: job.offset, count: 1, ..QueueAck::default() }];
+    let accept = QueueFetch { partition: jobs, queue: job.queue, acks, ..QueueFetch::default() };
+
+    output_then_progress(&mut scene, |scene| _ = scene.call(jobs, &accept).unwrap());
+    assert_eq!(scene.drill().jobs_after(Nanos::from_secs(60), jobs), [""; 0]);
 }
 
 #[test]

@@ -67,7 +67,7 @@ impl Scene {
     }
 
     /// Commits an offset outside any transaction.
-    fn commit_offset(&mut self, group: &Group, partition: PartitionId, offset: u64) {
+    pub fn commit_offset(&mut self, group: &Group, partition: PartitionId, offset: u64) {
         let offset = CommittedOffset { partition, offset: Offset(offset), ..Default::default() };
         let commit =
             GroupCommit { group: group.name.clone(), offsets: vec![offset], ..Default::default() };
