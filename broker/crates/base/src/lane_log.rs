@@ -46,7 +46,11 @@ pub trait LaneLog {
     fn has_lost_files(&self) -> bool {
         false
     }
-    /// Whether the operator has accepted the loss of the entries that existed only in the lost files.
+    /// Whether the readable end is below entries that are known to have been durable, as opposed to torn.
+    fn ends_at_corruption(&self) -> bool {
+        false
+    }
+    /// Whether the operator has accepted the loss of the entries that existed only in lost files or behind corruption.
     fn accepts_lost_files(&self) -> bool {
         false
     }

@@ -19,6 +19,7 @@
 //! tag 15 LaneReassign:      lane u32, epoch u64, set
 //! tag 16 LanesAdd:          first u32, count u32, count x set   lanes first, first + 1, ...
 //! tag 17 Found:             founding u64, then as tag 1
+//! tag 18 LaneSetLoss:       lane u32, epoch u64, has_loss u8
 //! tag 20 TopicSetOrdered:   topic u32, is_ordered u8
 //! tag 21 FirstAdmin:        name, count u32, count x verifier   see `corelog_base::codec` for verifiers
 //! tag 22 Access:            now i64, count u32, count x edit    and for these edits
@@ -229,6 +230,12 @@ pub enum Command {
         broker: BrokerId,
         position: Position,
     },
+    /// Sets `LaneRecord::has_loss`, if the lane is still in this epoch.
+    LaneSetLoss {
+        lane: LaneId,
+        epoch: Epoch,
+        has_loss: bool,
+    },
     /// The leader of this epoch has committed an entry with the new replica set: the previous set no longer counts.
     LaneReassigned {
         lane: LaneId,
@@ -400,6 +407,7 @@ variants!(Command {
     15 => LaneReassign { lane, epoch, replicas(read_set) },
     16 => LanesAdd { first, lanes(read_sets) },
     17 => Found { founding, lanes(read_sets) },
+    18 => LaneSetLoss { lane, epoch, has_loss },
     20 => TopicSetOrdered { topic, is_ordered },
     21 => FirstAdmin { name, verifiers },
     22 => Access { now, edits },
@@ -496,6 +504,7 @@ mod tests {
                 lanes: vec![LaneId(2), LaneId(1)],
             },
             Command::TopicDeleteAndPurge { name: "orders".into() },
+            Command::LaneSetLoss { lane: LaneId(2), epoch: Epoch(5), has_loss: true },
             Command::Found { founding: 77, lanes: vec![set(&[(1, 0)])] },
             Command::TopicDelete { topic: TopicId(4), deleted_at: Wall(7), grace_ms: 9 },
             Command::TopicUndelete { topic: TopicId(4), name: "orders".into() },

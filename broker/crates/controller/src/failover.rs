@@ -105,6 +105,7 @@ impl Failover {
                 return;
             }
             LaneReport::Reassigned { .. }
+            | LaneReport::LossCovered { .. }
             | LaneReport::Files(_)
             | LaneReport::Disks(_)
             | LaneReport::Deleted(_)
@@ -166,6 +167,7 @@ impl Failover {
     pub fn on_dropped(&mut self, command: &Command, now: Monotonic) {
         let (Command::LaneFence { lane, .. }
         | Command::LaneLeader { lane, .. }
+        | Command::LaneSetLoss { lane, .. }
         | Command::LaneSetTransfer { lane, .. }
         | Command::LaneFinishTransfer { lane, .. }) = command
         else {

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::ids::{BrokerId, Epoch, Position};
-use corelog_replica::FenceAnswer;
+use corelog_replica::{FenceAnswer, Loss};
 
 use super::command::Command;
 use super::lane::{LaneRecord, LaneReplica};
@@ -117,13 +117,19 @@ impl Fence {
             };
             answers(one).is_some_and(is_whole)
         };
-        // Responses from all replicas are not enough if a quorum of replicas has lost files. The lost files may have
-        // held a committed entry that no other replica has.
-        let has_lost = |one: &&LaneReplica| {
-            answers(one).is_some_and(|answered| answered.newest.has_lost_files)
-        };
-        let is_quorum_lost = set.iter().filter(has_lost).count() >= quorum(set);
+        // Responses from all replicas are not enough if a quorum has lost entries that were durable, rather than torn.
+        let is_quorum_lost = self.has_quorum_lost(set, position, &[Loss::Unaccepted]);
         decided.count() >= quorum(set) || set.iter().all(has_no_more) && !is_quorum_lost
+    }
+
+    /// Whether a quorum of `set` reports one of these losses above `position`.
+    fn has_quorum_lost(&self, set: &[LaneReplica], position: Position, losses: &[Loss]) -> bool {
+        let answers = set.iter().filter_map(|one| self.answers.get(&one.broker));
+        let has_lost = |answered: &&ReplicaAnswers| {
+            let bound = answered.acked_bound_min;
+            losses.contains(&answered.newest.loss) && bound > position && bound.end > position.end
+        };
+        answers.filter(has_lost).count() >= quorum(set)
     }
 
     /// Elects a leader among the replicas that are reachable and have every committed entry. Returns the command that
@@ -187,7 +193,13 @@ impl Fence {
             }
         };
 
+        // An accepted loss is recorded first, so that every later leader knows of it until its offsets are skipped.
         let (broker, position) = chosen?;
+        let is_lost =
+            |set| self.has_quorum_lost(set, position, &[Loss::Unaccepted, Loss::Accepted]);
+        if !lane.has_loss && counting_sets(lane).any(is_lost) {
+            return Some(Command::LaneSetLoss { lane: lane.id, epoch: self.epoch, has_loss: true });
+        }
         Some(Command::LaneLeader { lane: lane.id, epoch: self.epoch, broker, position })
     }
 }

@@ -90,6 +90,9 @@ pub struct LaneRecord {
     /// The number of the erasure in progress. During an erasure, all replicas remove deleted topics' data from their
     /// files.
     pub erasure: Option<u64>,
+    /// Whether an operator has given up committed entries, and no leader has yet committed the offset jumps that keep
+    /// new records from reusing their offsets.
+    pub has_loss: bool,
     pub class: LaneClass,
 }
 
@@ -114,6 +117,7 @@ impl LaneRecord {
             target_replicas: None,
             disk_move: None,
             erasure: None,
+            has_loss: false,
             class: LaneClass::default(),
         }
     }
@@ -274,6 +278,7 @@ impl LaneRecord {
 
     pub(super) fn read(id: LaneId, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let record = Self {
+            has_loss: false,
             id,
             epoch: reader.get()?,
             leader: reader.get()?,

@@ -434,6 +434,7 @@ impl State {
             Command::LaneLeader { lane, epoch, broker, position } => {
                 self.appoint_leader(*lane, *epoch, *broker, *position)
             }
+            &Command::LaneSetLoss { lane, epoch, has_loss } => self.set_loss(lane, epoch, has_loss),
             Command::LaneReassigned { lane, epoch } => self.finish_reassignment(*lane, *epoch),
             Command::LaneSetTransfer { lane, epoch, to } => self.set_transfer(*lane, *epoch, *to),
             Command::LanePreferLeader { lane, epoch, to } => self.prefer_leader(*lane, *epoch, *to),

@@ -179,15 +179,15 @@ struct Failures {
 /// A command in flight for the lane.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Proposal {
-    /// The lane's epoch, leader and transfer number when the command was proposed. No other command is proposed until
+    /// The lane's epoch, leader, transfer number and loss when the command was proposed. No other command is proposed until
     /// one of these changes.
-    basis: (Epoch, Option<BrokerId>, Option<u64>),
+    basis: (Epoch, Option<BrokerId>, Option<u64>, bool),
     /// The leader and the target, if the command starts a transfer.
     transfer: Option<[BrokerId; 2]>,
 }
 
-fn basis_of(lane: &LaneRecord) -> (Epoch, Option<BrokerId>, Option<u64>) {
-    (lane.epoch, lane.leader_id(), lane.transfer.map(|transfer| transfer.number))
+fn basis_of(lane: &LaneRecord) -> (Epoch, Option<BrokerId>, Option<u64>, bool) {
+    (lane.epoch, lane.leader_id(), lane.transfer.map(|transfer| transfer.number), lane.has_loss)
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -42,6 +42,7 @@ pub fn apply(cx: &mut Evaluation<'_>) {
         let absent = check_replicas(cx, &unreachable);
         check_quorums(cx, &absent);
         check_replica_count(cx);
+        check_lost_entries(cx);
     }
     check_clocks(cx);
     check_metadata_shares(cx);
@@ -333,6 +334,31 @@ fn has_failed_log(cx: &Evaluation<'_>, broker: BrokerId, lane: LaneId) -> bool {
 
 /// Reports lanes that have too few replicas although the cluster could provide more. This happens when brokers have
 /// joined or a change was interrupted.
+/// Reports the lanes in which a quorum has entries that it cannot repair.
+fn check_lost_entries(cx: &mut Evaluation<'_>) {
+    let mut replicas: BTreeMap<LaneId, Vec<bool>> = BTreeMap::new();
+    for fault in cx.reports().flat_map(|(_, report)| &report.faults) {
+        if let Fault::EntriesLost { lane, is_blocked } = *fault {
+            replicas.entry(lane).or_default().push(is_blocked);
+        }
+    }
+    for (lane, blocked) in replicas {
+        if cx.facts.view.lane(lane).is_none_or(|record| blocked.len() <= record.replicas.len() / 2)
+        {
+            continue;
+        }
+        let advice = if blocked.contains(&true) {
+            "the lane has no leader, because it would drop all later records: keep them with `corelogd recover`, or \
+             give them up by restarting its brokers once with `--accept-loss`; see operating/failures.md"
+        } else {
+            "check the disks; the brokers' logs name the segment, and no new replica can copy the lane until all its \
+             records have expired or been trimmed"
+        };
+        let summary = format!("no replica can read some entries of {}", cx.lanes(&[lane]));
+        cx.add(Condition::DataLost, format!("lane/{lane}"), summary, advice);
+    }
+}
+
 fn check_replica_count(cx: &mut Evaluation<'_>) {
     let state = cx.facts.view.state();
     let brokers = state.brokers().filter(|broker| !state.is_draining(broker.id)).count();

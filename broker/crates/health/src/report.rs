@@ -118,6 +118,11 @@ pub enum Fault {
     LogCorrupt {
         lane: LaneId,
     },
+    /// A replica has given up the repair of corrupt entries. `is_blocked` means that its log ends at them.
+    EntriesLost {
+        lane: LaneId,
+        is_blocked: bool,
+    },
     RecentlyRepaired,
     /// The records at `first` and `last` are lost, and perhaps some between them.
     RecordsLost {
@@ -438,6 +443,7 @@ variants!(Fault {
     9 => GroupStuck { name },
     10 => ProducersEvicted { lane },
     20 => FileLost { lane, directory, problem },
+    21 => EntriesLost { lane, is_blocked },
     25 => FirstCopy { lane },
     30 => GroupStandstill { name, topic, index, offset, removals, reason },
     31 => GroupLostRecords { name, topic, index, records },

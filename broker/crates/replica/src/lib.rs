@@ -41,7 +41,7 @@ pub use leader::Leader;
 pub use load::{LaneLoad, Meter, Rates, Traffic};
 pub use member::{LaneView, Replica, Transfer};
 pub use message::{Append, LaneMessage};
-pub use position::FenceAnswer;
+pub use position::{FenceAnswer, Loss};
 pub use progress::{FollowerProgress, LaneProgress};
 pub use report::LaneReport;
 pub use usage::{DeletedUsage, DiskUsage, ErasureProgress, ReplicaUsage};

@@ -39,7 +39,7 @@ use super::log_match::{
     LeaderAnnounce, LogMatch, is_readable_through, match_log, waits_for_repair,
 };
 use super::message::LaneMessage;
-use super::position::FenceAnswer;
+use super::position::{FenceAnswer, Loss};
 use super::report::LaneReport;
 use super::vote::Vote;
 
@@ -60,6 +60,8 @@ pub struct LaneView {
     /// The lane's target replicas while a reassignment is in progress, and otherwise empty. A reassignment is a
     /// transfer from the leader to itself.
     pub target_replicas: Vec<BrokerId>,
+    /// Whether committed entries were given up. The leader does not serve until their offsets have been skipped.
+    pub has_loss: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -119,6 +121,8 @@ pub struct Replica {
     unfit: Vec<BrokerId>,
     /// Number of the leadership transfer that was last reported as ready.
     transfer_reported: Option<u64>,
+    /// Whether this process has truncated the log at corruption, expecting a leader to send those entries again.
+    has_truncated_corruption: bool,
 }
 
 impl Replica {
@@ -140,6 +144,7 @@ impl Replica {
             is_switching_disk: false,
             unfit: Vec::new(),
             transfer_reported: None,
+            has_truncated_corruption: false,
         }
     }
 
@@ -498,13 +503,19 @@ impl Replica {
         // entries.
         let unreadable =
             log.unreadable_end().map(|end| Position { epoch: self.accepted(log), end });
+        let has_lost =
+            log.has_lost_files() || log.ends_at_corruption() || self.has_truncated_corruption;
         let answer = FenceAnswer {
             lane: self.lane,
             epoch: self.vote.promised,
             readable_end,
             acked_bound: unreadable.map_or(readable_end, |end| end.max(readable_end)),
             is_repairing: log.is_repairing(),
-            has_lost_files: log.has_lost_files() && !log.accepts_lost_files(),
+            loss: match (has_lost, log.accepts_lost_files()) {
+                (false, _) => Loss::None,
+                (true, false) => Loss::Unaccepted,
+                (true, true) => Loss::Accepted,
+            },
         };
         if self.last_answer != Some(answer) {
             self.last_answer = Some(answer);
@@ -592,6 +603,7 @@ impl Replica {
             false => match_log(&leader, log, accepted),
         };
 
+        self.has_truncated_corruption |= log.ends_at_corruption();
         self.role = ReplicaRole::Transitioning(NextRole::Follow(leader));
         match matching {
             LogMatch::ResumeLog(resume) => self.reopen(Action::ResumeLog(resume)),

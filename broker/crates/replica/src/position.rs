@@ -1,6 +1,6 @@
 //! A replica's response to a fence.
 
-use corelog_base::codec::fields;
+use corelog_base::codec::{fields, variants};
 use corelog_protocol::ids::{Epoch, LaneId, Position};
 
 /// A replica's response to a fence of its lane, sent once its promise of `epoch` is durable. The controller appoints a
@@ -17,8 +17,22 @@ pub struct FenceAnswer {
     pub acked_bound: Position,
     /// The replica is fetching unreadable entries from other replicas, and will respond again.
     pub is_repairing: bool,
-    /// The replica has lost files, so its readable end says nothing about the entries that it once had.
-    pub has_lost_files: bool,
+    pub loss: Loss,
 }
 
-fields!(FenceAnswer { lane, epoch, readable_end, acked_bound, is_repairing, has_lost_files });
+/// Whether a replica has lost durable entries above its readable end, with their files or to corruption.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Loss {
+    /// Any unreadable entries may be a torn tail, which was never acknowledged.
+    None,
+    Unaccepted,
+    /// The operator has given the entries up. Sent from cluster version 6 on.
+    Accepted,
+}
+
+fields!(FenceAnswer { lane, epoch, readable_end, acked_bound, is_repairing, loss });
+variants!(Loss {
+    0 => None,
+    1 => Unaccepted,
+    2 => Accepted,
+});

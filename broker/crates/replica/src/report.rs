@@ -20,6 +20,8 @@ pub enum LaneReport {
     SteppedDown { lane: LaneId, epoch: Epoch },
     /// The new replica set has committed the epoch start, so the previous set no longer counts.
     Reassigned { lane: LaneId, epoch: Epoch },
+    /// This epoch's leader has committed the offset jumps that follow an accepted loss.
+    LossCovered { lane: LaneId, epoch: Epoch },
     /// This epoch's leader proposes one of these caught-up followers as the next leader, preferably the first.
     /// `is_draining` means that the leader's broker is draining or shutting down. Otherwise the leader's disk is full,
     /// its broker is unfit, or the only candidate is the preferred leader.
@@ -55,6 +57,7 @@ impl LaneReport {
             Self::SteppedDown { lane, .. }
             | Self::DiskMoveEnded { lane, .. }
             | Self::Reassigned { lane, .. }
+            | Self::LossCovered { lane, .. }
             | Self::TransferOffered { lane, .. }
             | Self::TransferReady { lane, .. } => *lane,
         }
@@ -87,6 +90,7 @@ variants!(LaneReport {
     9 => Disks(disks),
     10 => DiskMoveEnded { lane, number, life, is_complete },
     11 => Deleted(usage),
+    12 => LossCovered { lane, epoch },
 });
 
 #[cfg(test)]
@@ -107,7 +111,7 @@ mod tests {
             readable_end,
             acked_bound,
             is_repairing: false,
-            has_lost_files: false,
+            loss: crate::Loss::None,
         };
         let rates = Rates { bytes_in: 1 << 30, records_in: 9, bytes_out: 1 << 40, requests: 3 };
         let candidates = vec![BrokerId(3), BrokerId(1)];
@@ -116,6 +120,7 @@ mod tests {
             LaneReport::FenceAnswered(FenceAnswer { is_repairing: true, ..answer }),
             LaneReport::SteppedDown { lane, epoch },
             LaneReport::Reassigned { lane, epoch },
+            LaneReport::LossCovered { lane, epoch },
             LaneReport::TransferOffered { lane, epoch, candidates, is_draining: true },
             LaneReport::TransferReady { lane, epoch, number: 90 },
             LaneReport::Progress(LaneProgress {

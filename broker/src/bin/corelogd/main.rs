@@ -107,8 +107,8 @@ struct Arguments {
     /// its old location, or if these files are outdated.
     #[arg(long)]
     moved: bool,
-    /// Starts despite missing, empty or outdated files. Records that no other broker has are lost, and a replicated
-    /// lane reuses their offsets for new records. Pass this option for one startup only.
+    /// Starts despite missing, empty, outdated or corrupt files. Records that no other broker has are lost, and new
+    /// records skip their offsets. Pass this option for one startup only.
     #[arg(long, alias = "accept-lost-files")]
     accept_loss: bool,
     /// With --accept-loss: starts even though a restore point in the bucket may contain the lost records.

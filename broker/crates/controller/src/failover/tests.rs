@@ -30,7 +30,7 @@ fn fence_answered(
         readable_end,
         acked_bound,
         is_repairing: false,
-        has_lost_files: false,
+        loss: corelog_replica::Loss::None,
     })
 }
 

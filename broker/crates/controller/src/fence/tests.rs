@@ -30,7 +30,7 @@ fn answer(readable_end: Position, acked_bound: Position) -> FenceAnswer {
         readable_end,
         acked_bound,
         is_repairing: false,
-        has_lost_files: false,
+        loss: corelog_replica::Loss::None,
     }
 }
 

@@ -9,6 +9,7 @@
 //! first lanes u32 | cluster version u16 | replicas u8 (0: not set) | bytes per second of copies u64
 //! founding u64                                                   from cluster version 6 on
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
+//! for each lane: has_loss u8                                     from cluster version 6 on
 //! for each lane: 0 u8, or 1 u8 (made for) or 2 u8 (given to) and a pool's name    only with pools
 //! count u32, count x (broker u32, incarnation u64, version u64, count u32, count x lane u32)    only with admissions
 //! count u32, count x topic | count u32, count x (first u32, count u32)      purged partitions
@@ -34,6 +35,7 @@ use std::sync::Arc;
 use corelog_base::codec::{
     DecodeError, Field, Reader, Writer, fields, read_optional, write_optional,
 };
+use corelog_base::limits::CLUSTER_VERSION_0_7;
 use corelog_protocol::access::Principal;
 use corelog_protocol::ids::{LaneId, TopicId};
 
@@ -97,6 +99,9 @@ impl State {
         writer.put(&self.settings);
         writer.u32(self.lanes.len() as u32);
         self.lanes.iter().for_each(|lane| lane.write(&mut writer));
+        if self.settings.version >= CLUSTER_VERSION_0_7 {
+            self.lanes.iter().for_each(|lane| writer.put(&lane.has_loss));
+        }
         if has_pools {
             self.lanes.iter().for_each(|lane| writer.put(&lane.class.purpose));
         }
@@ -157,6 +162,11 @@ impl State {
             let id = ids.next().ok_or(DecodeError)?;
             LaneRecord::read(id, reader)
         })?);
+        if state.settings.version >= CLUSTER_VERSION_0_7 {
+            for lane in Arc::make_mut(&mut state.lanes) {
+                lane.has_loss = reader.get()?;
+            }
+        }
         if parts & WITH_POOLS != 0 {
             state.read_lane_classes(&mut reader)?;
         }

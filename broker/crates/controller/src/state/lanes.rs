@@ -302,6 +302,20 @@ impl State {
         self.lane(id).filter(is_due).map(|_| Command::LaneReassigned { lane: id, epoch })
     }
 
+    /// Builds the command that lets a lane serve again after an accepted loss. `None` if the report is outdated.
+    pub fn lane_loss_covered(&self, id: LaneId, epoch: Epoch) -> Option<Command> {
+        let is_due = self.lane(id).is_some_and(|lane| lane.has_loss && lane.epoch == epoch);
+        is_due.then_some(Command::LaneSetLoss { lane: id, epoch, has_loss: false })
+    }
+
+    pub(super) fn set_loss(&mut self, id: LaneId, epoch: Epoch, has_loss: bool) -> Outcome {
+        let is_current = self.replicated(id).is_some_and(|lane| lane.epoch == epoch);
+        if !is_current || self.settings.version < CLUSTER_VERSION_0_7 {
+            return Outcome::Invalid;
+        }
+        self.change(id, |lane| lane.has_loss = has_loss)
+    }
+
     /// Stops counting the previous replica set toward quorums (rule 7).
     pub(super) fn finish_reassignment(&mut self, id: LaneId, epoch: Epoch) -> Outcome {
         match self.replicated(id) {

@@ -152,6 +152,8 @@ pub struct Recovered {
     pub unreplaced: Option<Position>,
     /// The missing range in the durable entries, if a repair can fill it.
     pub missing_range: Option<MissingRange>,
+    /// Whether entries from `next_lsn` on are known to have been durable.
+    pub is_cut_short: bool,
     pub resume: Option<Resume>,
     pub report: RecoveryReport,
 }

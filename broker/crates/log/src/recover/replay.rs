@@ -240,6 +240,7 @@ impl Recovery {
             accepted,
             unreplaced: unreplaced.filter(|position| position.end > next_lsn).max(unreadable),
             missing_range: self.missing_range(),
+            is_cut_short: self.survey.decision.durable_end > next_lsn,
             resume: self.resume,
             report: self.survey.report,
         }

@@ -3,6 +3,7 @@
 //! replica.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use corelog_base::io::disk::DiskDone;
 use corelog_base::io::memory::Memory;
@@ -22,7 +23,12 @@ use crate::store::segments::Segments;
 pub struct Damage {
     /// Durable entries found to be unreadable since startup.
     corrupt: BTreeMap<Lsn, Corruption>,
+    /// Each range begins with an entry that is lost on all replicas together with its header, and ends with its
+    /// segment, because no repair gets past that entry.
+    lost_ranges: Vec<Range<Lsn>>,
     missing_range: MissingRangeState,
+    /// Whether recovery ended the log below entries that are known to have been durable.
+    is_cut_short: bool,
     /// The repair in progress, which covers one segment.
     repair: Option<Box<Repair>>,
     scrub: Scrub,
@@ -53,7 +59,13 @@ enum MissingRangeState {
 
 impl Damage {
     /// Called when recovery has finished. `scrub_position` is the scrub's position as recorded in the manifest.
-    pub fn on_recovered(&mut self, missing: Option<MissingRange>, scrub_position: Option<Lsn>) {
+    pub fn on_recovered(
+        &mut self,
+        missing: Option<MissingRange>,
+        is_cut_short: bool,
+        scrub_position: Option<Lsn>,
+    ) {
+        self.is_cut_short = is_cut_short;
         self.scrub.resume_at(scrub_position);
         self.missing_range = missing.map_or(MissingRangeState::None, MissingRangeState::Missing);
     }
@@ -86,9 +98,27 @@ impl Damage {
         self.repair().map_or(0, Repair::held_bytes)
     }
 
-    /// The first corrupt entry.
-    pub fn first_corrupt(&self) -> Option<Lsn> {
-        self.corrupt.first_key_value().map(|(lsn, _)| *lsn)
+    pub fn is_cut_short(&self) -> bool {
+        self.is_cut_short
+    }
+
+    pub fn has_lost_ranges(&self) -> bool {
+        !self.lost_ranges.is_empty()
+    }
+
+    pub fn is_in_lost_range(&self, lsn: Lsn) -> bool {
+        self.lost_ranges.iter().any(|range| range.contains(&lsn))
+    }
+
+    pub fn add_lost_range(&mut self, range: Range<Lsn>) {
+        self.lost_ranges.retain(|known| known.start != range.start);
+        self.lost_ranges.push(range);
+    }
+
+    /// The first corrupt entry from this LSN on that another replica may have. Replication ignores the others, because
+    /// neither a new leader nor a truncation would bring them back.
+    pub fn next_replaceable(&self, from: Lsn) -> Option<Lsn> {
+        self.corrupt.range(from..).map(|(lsn, _)| *lsn).find(|lsn| !self.is_in_lost_range(*lsn))
     }
 
     /// The first corrupt entry from this LSN on.
@@ -119,8 +149,8 @@ impl Damage {
         if self.corrupt.contains_key(&lsn) {
             return;
         }
-        let kind =
-            if common.config.replicated { Corruption::Repairable } else { Corruption::Permanent };
+        let is_repairable = common.config.replicated && !self.is_in_lost_range(lsn);
+        let kind = if is_repairable { Corruption::Repairable } else { Corruption::Permanent };
         self.corrupt.insert(lsn, kind);
         self.scrub.forget_last_search();
         let sequence = segments.sequence_of(lsn);
@@ -361,6 +391,7 @@ impl Damage {
     /// Forgets the corrupt entries in a segment that is being dropped or replaced.
     pub fn forget_segment(&mut self, memory: &mut dyn Memory, sealed: &SealedSegment) {
         self.corrupt.retain(|lsn, _| *lsn < sealed.first_lsn || sealed.end_lsn <= *lsn);
+        self.lost_ranges.retain(|range| !(sealed.first_lsn..sealed.end_lsn).contains(&range.start));
         self.needs_rewrite.take_if(|(lsn, _)| !self.corrupt.contains_key(lsn));
         let is_here = |repair: &mut Box<Repair>| repair.target().sequence == sealed.sequence;
         if let Some(mut repair) = self.repair.take_if(is_here) {

@@ -23,6 +23,10 @@ impl LaneLog for Log {
         Log::is_damaged(self)
     }
 
+    fn ends_at_corruption(&self) -> bool {
+        Log::ends_at_corruption(self)
+    }
+
     fn is_repairing(&self) -> bool {
         Log::is_repairing(self)
     }

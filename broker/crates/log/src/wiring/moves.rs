@@ -65,7 +65,7 @@ impl Log {
 
     /// False if corruption may have left holes below a partition's end offset, which is where an import continues.
     pub fn can_import(&self) -> bool {
-        self.partitions.offset_floor == Offset(0) && !self.is_damaged()
+        self.partitions.offset_floor == Offset(0) && !self.is_damaged() && !self.has_lost_ranges()
     }
 
     /// Appends a checked batch from another lane, which covers this many offsets. `source_time` is that lane's time

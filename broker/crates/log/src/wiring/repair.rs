@@ -35,9 +35,37 @@ impl Log {
         self.damage.scrub().is_searching()
     }
 
-    /// Whether a durable entry was found to be unreadable since startup.
+    /// Whether a durable entry was found to be unreadable since startup, other than those that no replica can read.
     pub fn is_damaged(&self) -> bool {
-        self.damage.first_corrupt().is_some()
+        self.damage.next_replaceable(Lsn(0)).is_some()
+    }
+
+    /// Whether [`Self::readable_end`] is below entries that are known to have been durable, as opposed to torn.
+    pub fn ends_at_corruption(&self) -> bool {
+        self.is_damaged() || self.is_dormant() && self.damage.is_cut_short()
+    }
+
+    /// Whether the log has entries that no replica can read, and that could not be marked as lost.
+    pub fn has_lost_ranges(&self) -> bool {
+        self.damage.has_lost_ranges()
+    }
+
+    pub fn is_in_lost_range(&self, lsn: Lsn) -> bool {
+        self.damage.is_in_lost_range(lsn)
+    }
+
+    /// Called when no replica has this committed entry, and [`Self::mark_lost`] has failed. If the log has entries
+    /// beyond it, it keeps serving them.
+    pub fn keep_behind_lost_entry(&mut self, io: &mut Io<'_>, lsn: Lsn) {
+        if lsn >= self.tail.next_lsn {
+            return;
+        }
+        let sealed_end = self.segments.sealed_with(lsn).map(|sealed| sealed.end_lsn);
+        self.damage.add_lost_range(lsn..sealed_end.unwrap_or(self.tail.next_lsn));
+        // Recovery would end the log at the entry, unless its segment has a footer by then.
+        if sealed_end.is_none() && self.lifecycle.is_running() {
+            self.appender().roll_early(io);
+        }
     }
 
     /// Single-replica lanes only: whether recovery found durable entries missing or corrupt in a segment that still

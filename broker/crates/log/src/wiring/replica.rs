@@ -105,7 +105,7 @@ impl Log {
     /// Returns the LSN up to which all entries from `start` on are durable and readable.
     pub fn durable_from(&self, start: Lsn) -> Lsn {
         let durable_end = self.tail.durable_end;
-        self.damage.next_corrupt(start).map_or(durable_end, |corrupt| corrupt.min(durable_end))
+        self.damage.next_replaceable(start).map_or(durable_end, |corrupt| corrupt.min(durable_end))
     }
 
     /// Upper bound of the entries that this replica has ever acknowledged. Equal to [`Self::readable_end`] if no entry
@@ -116,7 +116,7 @@ impl Log {
         // durable end (`damaged`).
         let unreplaced = self.replica.unreplaced().unwrap_or_default();
         let durable = || self.tail.epochs.position_at(self.tail.durable_end);
-        let damaged = self.damage.first_corrupt().map(|_| durable()).unwrap_or_default();
+        let damaged = if self.is_damaged() { durable() } else { Position::default() };
         self.readable_end().max(unreplaced).max(damaged)
     }
 
@@ -124,7 +124,7 @@ impl Log {
     /// no such entries, and `u64::MAX` if the bound is unknown.
     pub fn unreadable_end(&self) -> Option<Lsn> {
         let unreplaced = self.replica.unreplaced().map(|bound| bound.end);
-        unreplaced.max(self.damage.first_corrupt().map(|_| self.tail.durable_end))
+        unreplaced.max(self.is_damaged().then_some(self.tail.durable_end))
     }
 
     /// Raises the accepted epoch of a running log, without a truncation. The caller must have made the epoch durable

@@ -127,7 +127,8 @@ impl Log {
             recovered.is_from_snapshot,
         );
         self.replica.set_accepted(recovered.accepted, recovered.unreplaced);
-        self.damage.on_recovered(recovered.missing_range, self.manifest.content().scrub_position);
+        let scrub_position = self.manifest.content().scrub_position;
+        self.damage.on_recovered(recovered.missing_range, recovered.is_cut_short, scrub_position);
 
         let is_intact = recovered.report.entries_corrupt == 0 && !recovered.report.has_lost_files;
         self.lifecycle.on_recovered(recovered.report);

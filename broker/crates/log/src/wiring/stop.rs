@@ -20,12 +20,19 @@ impl Log {
     /// Like [`Self::stop`], but issues a few more disk requests to make the next startup fast.
     pub fn stop_for_restart(&mut self, io: &mut Io<'_>) {
         let first_bytes = self.segment_sizes().min();
-        let has_grown =
-            self.segments.active().is_some_and(|active| active.file_bytes > first_bytes);
+        // A replica seals even a small segment with records. If recovery had to scan it, a header that is destroyed on
+        // all replicas would end their logs, instead of costing one write group.
+        let is_replicated = self.common.config.replicated;
+        let needs_footer = self.segments.active().is_some_and(|active| {
+            active.file_bytes > first_bytes || is_replicated && active.has_batches()
+        });
         // Skip the extra work if the log is damaged. The extra work writes a footer, and recovery does not scan a
         // segment that has a footer, so recovery would miss the damage.
         let is_intact = !self.is_damaged() && !self.is_locating_damage();
-        if self.lifecycle.is_running() && self.common.config.has_topics() && has_grown && is_intact
+        if self.lifecycle.is_running()
+            && self.common.config.has_topics()
+            && needs_footer
+            && is_intact
         {
             // Roll to a tiny last segment, so that the large active segment is sealed and gets its footer. The next
             // startup then does not have to scan the large segment.

@@ -39,6 +39,7 @@ impl Replica {
             ReplicaRole::Following(follower) if self.pending_vote.is_none() => {
                 let (from, epoch) = (follower.leader, follower.epoch);
                 let resume = Resume::new(log.readable_end().end, epoch, Some(unreadable_end));
+                self.has_truncated_corruption = true;
                 self.reopen_and_follow(from, epoch, unreadable_end, Action::TruncateLog(resume));
                 true
             }

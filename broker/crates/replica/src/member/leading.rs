@@ -78,7 +78,7 @@ impl Replica {
         if leader.advance_commit(log.durable_from(leader.committed), log.next_lsn()) {
             invariant!(leader.epoch_start.is_some_and(|start| start < leader.committed));
             self.actions.push_back(Action::Commit(leader.committed));
-            if leader.start_serving() {
+            if !self.view.has_loss && leader.start_serving() {
                 self.actions.push_back(Action::StartServing(leader.epoch));
                 self.report_reassigned();
             }
@@ -113,7 +113,7 @@ impl Replica {
         if leader.has_stepped_down() || !leader.has_quorum_since(contact_since) {
             let was_serving = leader.stop_serving();
             report_step_down(self.lane, leader.epoch, was_serving, NO_QUORUM, &mut self.actions);
-        } else if leader.start_serving() {
+        } else if !self.view.has_loss && leader.start_serving() {
             self.actions.push_back(Action::StartServing(leader.epoch));
         }
 

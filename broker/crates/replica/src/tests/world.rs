@@ -75,6 +75,7 @@ impl World {
                 previous_set_counts: false,
                 transfer: None,
                 target_replicas: Vec::new(),
+                has_loss: false,
             },
             answers: Vec::new(),
             totals: Totals::default(),

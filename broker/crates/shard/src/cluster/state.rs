@@ -483,6 +483,7 @@ impl Controller {
         let (now, state) = (self.time(), self.metadata.state());
         match report {
             LaneReport::Reassigned { lane, epoch } => state.lane_reassigned(from, lane, epoch),
+            LaneReport::LossCovered { lane, epoch } => state.lane_loss_covered(lane, epoch),
             LaneReport::DiskMoveEnded { lane, number, life, is_complete } => {
                 state.disk_move_ended(lane, number, life, is_complete)
             }

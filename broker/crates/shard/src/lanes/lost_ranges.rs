@@ -23,17 +23,22 @@ impl LostRanges {
         }
     }
 
-    /// Forgets the ranges that have expired or were deleted, and returns the rest.
+    /// Forgets the ranges that have expired or were deleted, and returns the rest. Also reports the entries whose
+    /// offsets are unknown.
     pub fn faults(&mut self, log: &Log) -> impl Iterator<Item = Fault> {
         if log.is_recovered() {
             self.0.retain(|id, lost| {
                 log.partition(*id).is_some_and(|bounds| bounds.log_start < lost.end)
             });
         }
-        self.0.iter().map(|(&partition, lost)| Fault::RecordsLost {
+        let is_blocked = log.config().replicated && log.ends_at_corruption() && !log.is_repairing();
+        let entries = (is_blocked || log.has_lost_ranges())
+            .then(|| Fault::EntriesLost { lane: log.config().lane, is_blocked });
+        let records = self.0.iter().map(|(&partition, lost)| Fault::RecordsLost {
             partition,
             first: lost.start,
             last: Offset(lost.end.0 - 1),
-        })
+        });
+        records.chain(entries)
     }
 }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use corelog_api::{Caller, Refusal};
 use corelog_base::io::random::Random;
+use corelog_base::limits::CLUSTER_VERSION_0_7;
 use corelog_controller::{Change, Command};
 use corelog_log::{RecoveryReport, Replayed};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{BrokerId, LaneId, Lsn, ShardId};
-use corelog_replica::LaneReport;
+use corelog_replica::{LaneReport, Loss};
 
 use super::ShardState;
 use crate::cluster::{Controller, ControllerHandler, NotProposed, Progress, Proposer, Received};
@@ -206,7 +207,14 @@ impl ShardState {
     }
 
     /// Delivers a local replica's report to the controller leader.
-    pub(super) fn report_lane(&mut self, cx: &mut Cx<'_>, report: LaneReport) {
+    pub(super) fn report_lane(&mut self, cx: &mut Cx<'_>, mut report: LaneReport) {
+        // An older controller knows nothing of accepted losses, and elects a leader if it hears of none.
+        if let LaneReport::FenceAnswered(answer) = &mut report
+            && answer.loss == Loss::Accepted
+            && cx.view.state().settings().version < CLUSTER_VERSION_0_7
+        {
+            answer.loss = Loss::None;
+        }
         let Some(mut handler) = self.controller() else {
             return cx.send_to_shard(ShardId(0), ShardMessage::LaneReport(report));
         };

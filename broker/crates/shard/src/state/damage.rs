@@ -74,6 +74,15 @@ impl ShardState {
         cx.counters.repairs += u64::from(is_resolved);
     }
 
+    /// Runs on each tick of the replicas. Continues the offset jumps that follow an accepted loss.
+    pub(super) fn cover_losses(&mut self, cx: &mut Cx<'_>) {
+        for lane in self.lanes.indexes() {
+            if let Some(report) = self.lanes[lane].cover_loss(cx) {
+                self.report_lane(cx, report);
+            }
+        }
+    }
+
     /// Called when a consumer hits an unreadable entry on this leader. Returns true if the consumer should retry
     /// instead of getting an error. That is the case if the entry may soon be repaired, or if a replica that has the
     /// entry will take over.

@@ -405,6 +405,7 @@ impl ShardState {
             self.tick_controller(cx);
         }
         if self.timers.take_due(Tick::Replicas, now) {
+            self.cover_losses(cx);
             self.tick_replicas(cx);
         }
         if self.timers.take_due(Tick::Placement, now) {

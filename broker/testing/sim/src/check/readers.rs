@@ -86,7 +86,7 @@ mod tests {
             readable_end: has,
             acked_bound: perhaps,
             is_repairing: false,
-            has_lost_files: false,
+            loss: corelog_replica::Loss::None,
         };
         for at in [20, 30] {
             check.on_report(1, at, &LaneReport::FenceAnswered(answer));

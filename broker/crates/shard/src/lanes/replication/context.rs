@@ -8,6 +8,7 @@ use corelog_log::LaneSnapshot;
 use corelog_protocol::ids::{Epoch, Lsn};
 use corelog_replica::{LaneView, Replica, Transfer, Vote};
 
+use super::accepted_loss::LossJumps;
 use super::incoming::Inbox;
 use super::repair::Repair;
 use super::sending::FollowerRead;
@@ -30,6 +31,8 @@ pub(crate) struct ReplicaContext {
     /// Disk reads for followers that are behind.
     pub(super) follower_reads: Vec<FollowerRead>,
     pub(super) repair: Repair,
+    /// The offset jumps that this leader is appending after an accepted loss.
+    pub(super) loss_jumps: Option<LossJumps>,
     /// Whether this follower was serving consumers at the last check.
     served_as_follower: bool,
 }
@@ -81,6 +84,7 @@ impl ReplicaContext {
             inbox: Inbox::default(),
             follower_reads: Vec::new(),
             repair: Repair::default(),
+            loss_jumps: None,
             served_as_follower: false,
         }
     }
@@ -146,6 +150,7 @@ pub fn view_of(record: &LaneRecord) -> LaneView {
         members: record.replicas.iter().map(|replica| replica.broker).collect(),
         previous_set_counts: record.previous_replicas.is_some(),
         target_replicas: target_replicas.iter().map(|replica| replica.broker).collect(),
+        has_loss: record.has_loss,
         transfer: record
             .transfer
             .map(|transfer| Transfer { to: transfer.to, number: transfer.number }),

@@ -12,11 +12,13 @@
 //! | `sending` | send entries and snapshots to followers |
 //! | `incoming` | append the entries of a leader |
 //! | `repair` | exchange unreadable entries with other replicas |
+//! | `accepted_loss` | skip the offsets of entries that an operator has given up |
 //! | `reopen` | truncate a log, or recover it a second time |
 //!
 //! `state/replication.rs` connects them with the rest of the shard. A single-replica lane has no `ReplicaContext`, and
 //! bypasses all of this.
 
+mod accepted_loss;
 mod context;
 mod incoming;
 mod lost_vote;

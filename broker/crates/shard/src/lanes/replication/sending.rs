@@ -219,6 +219,12 @@ impl Lane {
         }
 
         match (expected, answer) {
+            // No other leader could send this entry either. The follower asks again after the next announcement.
+            (Some((to, ..)), LaneRead::Unreadable { lsn, .. })
+                if self.log.is_in_lost_range(lsn) =>
+            {
+                self.change_follower(to, Progress::become_probing);
+            }
             (Some((to, ..)), LaneRead::Unreadable { .. }) if !self.log.is_repairing() => {
                 self.change_follower(to, Progress::require_snapshot);
                 return LeaderState::MustStepDown;

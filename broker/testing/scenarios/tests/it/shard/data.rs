@@ -44,7 +44,7 @@ pub fn records(frame: &Frame) -> Vec<(FetchedPartition, Vec<(u64, String)>)> {
         .map(|(fetched, entries)| {
             let mut records = Vec::new();
             for (header, body) in Entries::new(entries).map(Result::unwrap) {
-                for record in BatchView::parse(body).unwrap().records() {
+                for record in BatchView::parse_stored(body).unwrap().records() {
                     let record = record.unwrap();
                     let value = String::from_utf8(record.value.unwrap().to_vec()).unwrap();
                     records.push((header.base_offset.0 + u64::from(record.offset_delta), value));

@@ -352,6 +352,10 @@ fn operator_gives_up_two_lost_replicas_of_a_lane_and_the_third_keeps_its_records
     story.cluster.pass(Nanos::from_secs(15));
     assert!(emptied.into_iter().all(|broker| story.is_registered(broker)));
     story.check();
+
+    // The lost replicas may have had more records than the third.
+    let newest = story.acked.iter().rfind(|(partition, ..)| *partition == story.partitions[0].0);
+    assert!(newest.is_some_and(|(_, offset, _)| *offset > 1_000_000_000), "{newest:?}");
 }
 
 /// The returning broker can learn about the new disks only from the brokers that have them.

@@ -22,7 +22,7 @@ pub(super) struct Story {
     pub(super) cluster: Cluster,
     pub(super) partitions: Vec<(PartitionId, LaneId)>,
     /// Records acknowledged at level `leader_memory`: partition, offset, value.
-    acked: Vec<(PartitionId, u64, String)>,
+    pub(super) acked: Vec<(PartitionId, u64, String)>,
     pub(super) refused: u32,
     sent: u32,
 }

@@ -1,11 +1,16 @@
 //! Bit rot on several replicas. An entry that one replica can read is repaired everywhere. If no replica can read an
 //! entry, only that entry's offsets are lost.
 
+use std::cell::Cell;
+use std::rc::Rc;
+
 use corelog_base::io::time::Nanos;
+use corelog_health::report::Fault;
 use corelog_protocol::entry::EntryHeader;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::{Durability, ErrorCode};
+use corelog_shard::event::Event;
 use corelog_sim::cluster::Cluster;
 
 use super::data::{fetch_of, records};
@@ -64,6 +69,38 @@ fn corrupt(cluster: &mut Cluster, at: usize, value: u64) {
     assert!(cluster.world(at).corrupt(name(value).as_bytes()) > 0, "broker {at} has {value}");
 }
 
+fn destroy_header(cluster: &mut Cluster, at: usize, value: u64) {
+    let needle = name(value);
+    for file in cluster.world(at).files.values_mut() {
+        let Some(value) = file.windows(needle.len()).position(|it| it == needle.as_bytes()) else {
+            continue;
+        };
+        let header = (0..value).rev().find(|at| EntryHeader::decode(&file[*at..]).is_ok());
+        file[header.unwrap()..][..40].fill(0);
+    }
+}
+
+/// Produces a record, and returns its offset. Returns `None` if no broker leads the partition.
+fn next_offset(cluster: &mut Cluster, partition: PartitionId) -> Option<u64> {
+    (0..3).find_map(|at| {
+        let client = cluster.world(at).client(0);
+        cluster
+            .world(at)
+            .send(client, &produce(partition, Durability::QuorumDurable, 1, &batch("next", 1)));
+        cluster.pass(Nanos::from_secs(1));
+        Some(cluster.world(at).take(client).pop()?.offset().ok()?.0)
+    })
+}
+
+/// For each broker that reports lost entries, whether its log ends at them.
+fn reported_losses(cluster: &mut Cluster) -> Vec<bool> {
+    let is_blocked = |fault| match fault {
+        Fault::EntriesLost { is_blocked, .. } => Some(is_blocked),
+        _ => None,
+    };
+    (0..3).flat_map(|at| cluster.world(at).faults()).filter_map(is_blocked).collect()
+}
+
 /// Kills all brokers and restarts them from their disks.
 fn restart_all(cluster: &mut Cluster) {
     (0..3).for_each(|at| cluster.kill(at));
@@ -111,6 +148,79 @@ fn entry_corrupt_on_all_replicas_loses_only_its_own_offsets_after_a_full_restart
 }
 
 #[test]
+fn header_destroyed_on_all_running_replicas_costs_no_later_record() {
+    // In a sealed segment, and in the active one.
+    for value in [5, 60] {
+        let (mut cluster, partition) = filled(63, 0);
+        cluster.pass(Nanos::from_secs(10));
+        (0..3).for_each(|at| destroy_header(&mut cluster, at, value));
+        let at = leader(&mut cluster, partition);
+        cluster.call(at, &fetch_of(&[(partition, value)], 0, 0), Nanos::from_secs(20));
+        assert_eq!(reported_losses(&mut cluster), [false; 3], "{value}");
+
+        cluster.kill(at);
+        cluster.pass(Nanos::from_secs(4));
+        cluster.restart(at);
+        cluster.pass(Nanos::from_secs(4));
+        fill(&mut cluster, partition, 63..65);
+        restart_all(&mut cluster);
+        let found = read(&mut cluster, partition, 65);
+        assert_eq!(found.iter().filter(|(_, found)| found.is_ok()).count(), 64, "{value}");
+    }
+}
+
+#[test]
+fn header_destroyed_on_all_stopped_replicas_costs_no_later_record() {
+    let (mut cluster, partition) = filled(6, 0);
+    (0..3).for_each(|at| cluster.world(at).tell(0, Event::Stop));
+    cluster.pass(Nanos::from_secs(20));
+    (0..3).for_each(|at| destroy_header(&mut cluster, at, 2));
+
+    restart_all(&mut cluster);
+    check(&mut cluster, partition, 6, &[2]);
+    assert_eq!(next_offset(&mut cluster, partition), Some(6));
+}
+
+#[test]
+fn header_destroyed_on_all_killed_replicas_waits_for_the_operator_and_no_offset_is_reused() {
+    let accepts_loss = Rc::new(Cell::new(false));
+    let accepts = Rc::clone(&accepts_loss);
+    let mut cluster =
+        Cluster::with(&[1; 3], move |config| config.accepts_lost_files = accepts.get());
+    cluster.pass(Nanos::from_secs(3));
+    let partition = cluster.create_topic("t", 1, None, Nanos::from_secs(2)).places[0].partition;
+    fill(&mut cluster, partition, 0..6);
+    cluster.pass(Nanos::from_secs(10));
+    for at in 0..3 {
+        cluster.kill(at);
+        destroy_header(&mut cluster, at, 2);
+    }
+
+    restart_all(&mut cluster);
+    assert_eq!(next_offset(&mut cluster, partition), None);
+    assert_eq!(reported_losses(&mut cluster), [true; 3]);
+
+    // The first leader truncates the logs, and fails before its offset jumps reach a follower.
+    cluster
+        .withhold(|said| EntryHeader::decode(&said.payload).is_ok_and(|header| header.offsets > 1));
+    accepts_loss.set(true);
+    restart_all(&mut cluster);
+    assert!(!cluster.stop_withholding().is_empty());
+
+    accepts_loss.set(false);
+    restart_all(&mut cluster);
+    let next = next_offset(&mut cluster, partition).expect("the lane has a leader");
+    assert!(next > 1_000_000_000, "{next}");
+    assert_eq!(reported_losses(&mut cluster), [false; 0]);
+
+    restart_all(&mut cluster);
+    assert_eq!(next_offset(&mut cluster, partition), Some(next + 1));
+    let at = leader(&mut cluster, partition);
+    let fetched = cluster.call(at, &fetch_of(&[(partition, 6)], 0, 0), Nanos::from_secs(1));
+    assert!(fetched.payload.windows(4).any(|bytes| bytes == b"next"), "a former position is valid");
+}
+
+#[test]
 fn different_corrupt_entries_on_each_replica_are_all_repaired() {
     for restarts in [false, true] {
         let (mut cluster, partition) = filled(62, 1 << 20);
@@ -155,15 +265,7 @@ fn entry_behind_a_destroyed_header_is_not_given_up_before_that_header_is_repaire
 
     corrupt(&mut cluster, at, 3);
     for other in (0..3).filter(|other| *other != at) {
-        let needle = name(2);
-        for file in cluster.world(other).files.values_mut() {
-            let Some(value) = file.windows(needle.len()).position(|it| it == needle.as_bytes())
-            else {
-                continue;
-            };
-            let header = (0..value).rev().find(|at| EntryHeader::decode(&file[*at..]).is_ok());
-            file[header.unwrap()..][..40].fill(0);
-        }
+        destroy_header(&mut cluster, other, 2);
     }
 
     // The leader's reader hits the damage first. The other replicas discover their own damage through its requests, but
