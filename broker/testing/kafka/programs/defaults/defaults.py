@@ -8,6 +8,7 @@ import itertools
 import sys
 import threading
 import time
+import traceback
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -84,9 +85,16 @@ def write_with_kafka_python() -> None:
 
 def read_with_kafka_python() -> None:
     from kafka import KafkaConsumer
+    from kafka.errors import KafkaConnectionError
 
-    for record in KafkaConsumer(name, bootstrap_servers=brokers.split(","), group_id=name):
-        report("reader", "read", record.value.decode())
+    consumer = KafkaConsumer(name, bootstrap_servers=brokers.split(","), group_id=name)
+    while True:
+        try:
+            for record in itertools.chain.from_iterable(consumer.poll(200).values()):
+                report("reader", "read", record.value.decode())
+        except KafkaConnectionError:
+            # A poll raises this if a broker without a quorum closes the connection on a Metadata request.
+            traceback.print_exc()
 
 
 def run(role: str, work: Callable[[], None]) -> None:

@@ -149,13 +149,15 @@ func writeWithKafkaGo() {
 	sends.Wait()
 }
 
-// ReadMessage would drop a record whose commit fails.
+// ReadMessage would drop a record whose commit fails. Each commit blocks, so a commit per record could fall behind the writer.
 func readWithKafkaGo() {
 	reader := kafka.NewReader(kafka.ReaderConfig{Brokers: brokers, GroupID: name, Topic: name})
 	for {
 		record, err := reader.FetchMessage(forever)
 		if err == nil {
 			report("reader", "read", string(record.Value))
+		}
+		if err == nil && record.Offset+1 >= record.HighWaterMark {
 			err = reader.CommitMessages(forever, record)
 		}
 		pauseAfter(err)
