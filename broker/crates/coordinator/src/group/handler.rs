@@ -77,19 +77,7 @@ impl GroupHandler<'_> {
         }
 
         self.group.setbacks.forget_old(self.cx.now.monotonic, metadata);
-        let idle_ms = self.cx.now.wall.0.saturating_sub(self.group.header.used_at.0);
-        let is_expired = self.cx.is_wall_trusted
-            && idle_ms > self.cx.settings.offsets_retention_ms.cast_signed();
-        // Queues never expire, and tools can find a share group's queues only through the group.
-        let is_in_use = self.group.has_members()
-            || !self.group.share_topics.is_empty()
-            || !self.group.staged.is_empty();
-        if is_expired && !is_in_use && !self.group.is_void() {
-            tracing::info!(group = &*self.group.name, idle_ms, "deleted an expired group");
-            self.cx.budget.spend(self.group.offsets.len() * CHECK_UNITS);
-            self.write(Record::Deleted);
-        }
-
+        self.expire_idle_group();
         self.rebalance();
     }
 

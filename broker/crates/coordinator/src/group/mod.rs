@@ -18,7 +18,7 @@
 //! | transactional offset commits | `staging` |
 //! | failing members and lost records | `setbacks` |
 //! | accounts and their shares | `room` for memory, `backlog` for the journal |
-//! | removing dead groups | `prune` |
+//! | removing dead groups | `expiry`, `prune` |
 //! | groups in a restore point | `restore` |
 //! | keeping replay short | `snapshot` |
 
@@ -31,11 +31,11 @@ mod consumer;
 mod consumer_tests;
 mod coverage;
 mod describe;
+mod expiry;
 mod handler;
 mod heartbeat;
 mod kafka;
 mod kafka_offsets;
-mod left_topics;
 mod pattern;
 mod prune;
 mod range;
@@ -135,8 +135,8 @@ pub struct Context<'a> {
     /// Limit on the total size of all members' subscriptions in a classic group.
     pub classic_bytes_max: usize,
     pub budget: WorkBudget,
-    /// Whether the wall clock can be trusted to expire offsets; see [`WallWatch`].
-    pub is_wall_trusted: bool,
+    /// The longest retention period that the wall clock may end; see [`WallWatch`].
+    pub wall_trusted_ms: u64,
     /// The connection on which the current request arrived.
     pub connection: Option<ConnectionId>,
     /// The sender of the current request. The response includes only groups and topics that this subject may describe.

@@ -36,7 +36,7 @@ impl Coordinator {
             may_grow: false,
             classic_bytes_max: 0,
             budget: WorkBudget::default(),
-            is_wall_trusted: false,
+            wall_trusted_ms: 0,
             connection: None,
             subject: &Subject::UNSECURED,
         };

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 /// The most heartbeats per second that a shard aims to handle. If its members would exceed this rate, the heartbeat
 /// interval is lengthened.
 const HEARTBEATS_PER_SECOND: u64 = 2_000;
+const WEEK_MS: u64 = 7 * 24 * 3_600 * 1_000;
 
 /// Consumer group settings. They should be the same on all brokers in a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -24,7 +25,8 @@ pub struct GroupSettings {
     /// How long a previously empty classic group waits for more members before it begins its first generation. Each new
     /// member restarts the wait.
     pub first_rebalance_delay_ms: u32,
-    /// A group and its offsets are deleted after this long with no members and no commits.
+    /// A group and its offsets are deleted after this long with no members and no commits. 0 keeps them for the
+    /// retention of the group's topics, plus a week.
     pub offsets_retention_ms: u64,
     /// A transactional id is forgotten after this long without a transaction.
     pub transactional_id_retention_ms: u64,
@@ -42,14 +44,19 @@ impl Default for GroupSettings {
             member_timeout_ms_min: 1_000,
             member_timeout_ms_max: 1_800_000,
             first_rebalance_delay_ms: 3_000,
-            offsets_retention_ms: 7 * 24 * 3_600 * 1_000,
-            transactional_id_retention_ms: 7 * 24 * 3_600 * 1_000,
+            offsets_retention_ms: 0,
+            transactional_id_retention_ms: WEEK_MS,
             snapshot_bytes: 64 << 10,
         }
     }
 }
 
 impl GroupSettings {
+    /// The shortest time for which an unused group is kept, whatever its topics.
+    pub fn offsets_retention_ms_min(&self) -> u64 {
+        if self.offsets_retention_ms == 0 { WEEK_MS } else { self.offsets_retention_ms }
+    }
+
     pub fn session_timeout(&self) -> Nanos {
         Nanos::from_millis(self.session_timeout_ms.into())
     }

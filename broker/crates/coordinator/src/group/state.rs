@@ -14,7 +14,7 @@ use corelog_protocol::message::{CommittedOffset, Subscription};
 use super::ConnectionId;
 use super::classic::Classic;
 use super::coverage::{Coverage, Subscribed};
-use super::left_topics::LeftTopics;
+use super::expiry::LeftTopics;
 use super::record::{Header, Ownership, Record, Registration};
 use super::selection::{Pause, SelectionId, Selections};
 use super::setbacks::{Removal, Setbacks};

@@ -72,7 +72,7 @@ impl Scene {
             may_grow: self.may_grow,
             classic_bytes_max: 4 << 20,
             budget: WorkBudget::default(),
-            is_wall_trusted: true,
+            wall_trusted_ms: u64::MAX,
             connection: None,
             subject: &self.subject,
         };
@@ -201,8 +201,8 @@ fn jump_of_the_wall_clock_suspends_expiry_for_a_retention_period() {
     let trusted = [(0, 0), (2, 2), (3, 999), (170, 1_166), (171, 1_167)].map(|(hours, wall)| {
         let now =
             Now { monotonic: Monotonic(hours * HOUR * 1_000_000), wall: Wall(wall * HOUR as i64) };
-        watch.observe(now, GroupSettings::default().offsets_retention_ms);
-        watch.is_trusted(now)
+        watch.observe(now);
+        watch.trusted_ms(now) >= GroupSettings::default().offsets_retention_ms_min()
     });
     assert_eq!(trusted, [false, true, false, false, true]);
 }
@@ -293,6 +293,11 @@ fn offsets_are_refused_until_the_coordinator_knows_their_partitions() {
 #[test]
 fn offset_of_a_topic_expires_a_retention_period_after_the_live_group_has_left_it() {
     let mut scene = Scene::new();
+    let changes = corelog_controller::topic::TopicChanges {
+        retention_ms: Some(2 * 86_400_000),
+        ..Default::default()
+    };
+    scene.metadata.apply(&scene.metadata.topic_alter("t", changes, &[]).unwrap());
     let [mut owner] = scene.stable(["a"]);
     let offsets = vec![CommittedOffset { partition: owned(&owner)[0], ..Default::default() }];
     let commit = GroupCommit { group: "g".into(), member: "a".into(), epoch: owner.epoch, offsets };
@@ -309,7 +314,7 @@ fn offset_of_a_topic_expires_a_retention_period_after_the_live_group_has_left_it
         scene.coordinator.groups["g"].offsets.len()
     };
     assert_eq!(
-        [offsets_after(8, "t"), offsets_after(6, "other"), offsets_after(2, "other")],
+        [offsets_after(10, "t"), offsets_after(8, "other"), offsets_after(2, "other")],
         [1, 1, 0]
     );
 }

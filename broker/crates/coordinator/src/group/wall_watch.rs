@@ -13,30 +13,36 @@ const START_MS: u64 = 3_600_000;
 pub struct WallWatch {
     /// Wall time minus monotonic time at the last check.
     difference_ms: Option<i64>,
-    /// The monotonic time from which the wall clock is trusted.
-    trusted_from_ms: u64,
+    /// The monotonic time of the first check.
+    started_ms: u64,
+    /// The monotonic time at which a clock was last seen to be wrong.
+    doubted_ms: Option<u64>,
 }
 
 impl WallWatch {
-    /// Checks the clock. `retention_ms` is how long the state is kept, and so how long a jump could affect it.
-    pub fn observe(&mut self, now: Now, retention_ms: u64) {
-        let distrust_ms = match self.difference_ms {
-            None => START_MS.min(retention_ms),
-            Some(_) if self.is_steady(now) => 0,
-            Some(_) => retention_ms,
-        };
+    pub fn observe(&mut self, now: Now) {
+        match self.difference_ms {
+            None => self.started_ms = monotonic_ms(now),
+            Some(_) if self.is_steady(now) => {}
+            Some(_) => self.doubted_ms = Some(monotonic_ms(now)),
+        }
         self.difference_ms = Some(difference_ms(now));
-        self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + distrust_ms);
     }
 
     /// Called when another broker's clock is far behind this broker's. If that broker was a group's coordinator when
     /// the group was last used, the group then looks older than it is.
-    pub fn on_peer_behind(&mut self, now: Now, retention_ms: u64) {
-        self.trusted_from_ms = self.trusted_from_ms.max(monotonic_ms(now) + retention_ms);
+    pub fn on_peer_behind(&mut self, now: Now) {
+        self.doubted_ms = Some(monotonic_ms(now));
     }
 
-    pub fn is_trusted(&self, now: Now) -> bool {
-        self.is_steady(now) && monotonic_ms(now) >= self.trusted_from_ms
+    /// The longest retention period that the wall clock may end now. A jump can distort any period that began before it.
+    pub fn trusted_ms(&self, now: Now) -> u64 {
+        if !self.is_steady(now) {
+            return 0;
+        }
+        let since = |then_ms| monotonic_ms(now).saturating_sub(then_ms);
+        let since_start = Some(since(self.started_ms)).filter(|running_ms| *running_ms < START_MS);
+        since_start.into_iter().chain(self.doubted_ms.map(since)).min().unwrap_or(u64::MAX)
     }
 
     fn is_steady(&self, now: Now) -> bool {

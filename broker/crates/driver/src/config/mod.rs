@@ -424,7 +424,9 @@ impl Config {
         within!(groups.member_timeout_ms_min, 100, 3_600_000);
         within!(groups.member_timeout_ms_max, self.groups.member_timeout_ms_min.into(), 3_600_000);
         within!(groups.first_rebalance_delay_ms, 0, 3_600_000);
-        within!(groups.offsets_retention_ms, 1_000, 1 << 50);
+        if self.groups.offsets_retention_ms != 0 {
+            within!(groups.offsets_retention_ms, 1_000, 1 << 50);
+        }
         within!(groups.transactional_id_retention_ms, 1_000, 1 << 50);
         within!(groups.snapshot_bytes, 1 << 10, 1 << 30);
         Ok(())

@@ -45,8 +45,9 @@ impl Purges {
         usage: &Usage,
         broker: BrokerId,
     ) -> Option<Command> {
-        self.wall.observe(cx.now, cx.config.log.delete_grace_ms);
-        let is_clock_trusted = self.wall.is_trusted(cx.now) && cx.fitness.is_clock_confirmed;
+        self.wall.observe(cx.now);
+        let is_clock_trusted = cx.fitness.is_clock_confirmed
+            && self.wall.trusted_ms(cx.now) >= cx.config.log.delete_grace_ms;
         let wall = is_clock_trusted.then_some(cx.now.wall);
         self.purger.next_command(state, usage, broker, cx.now.monotonic, wall)
     }

@@ -348,11 +348,11 @@ impl CoordinatorsHandler<'_> {
         let now = cx.now.monotonic;
         let is_tick = self.coordinators.tick_at <= now;
         if is_tick {
-            self.coordinators.wall.observe(cx.now, cx.config.groups.offsets_retention_ms);
+            self.coordinators.wall.observe(cx.now);
             if cx.fitness.is_peer_far_behind {
                 self.coordinators
                     .wall
-                    .on_peer_behind(cx.now, cx.config.groups.offsets_retention_ms);
+                    .on_peer_behind(cx.now);
             }
             self.coordinators.tick_at = now + IDLE_TICK;
         }
@@ -399,8 +399,8 @@ impl CoordinatorsHandler<'_> {
         out: &mut Vec<CommitMessage>,
     ) {
         self.follow_leadership(cx, partition);
-        let is_wall_trusted =
-            self.coordinators.wall.is_trusted(cx.now) && cx.fitness.is_clock_confirmed;
+        let is_wall_trusted = cx.fitness.is_clock_confirmed
+            && self.coordinators.wall.trusted_ms(cx.now) >= cx.config.groups.transactional_id_retention_ms;
         let Some(hosted) = self.coordinators.by_id.get_mut(&partition) else {
             return;
         };

@@ -70,7 +70,7 @@ impl Scene {
             may_grow: !self.is_full,
             classic_bytes_max: 4 << 20,
             budget: Default::default(),
-            is_wall_trusted: true,
+            wall_trusted_ms: u64::MAX,
             connection: None,
             subject: &Subject::UNSECURED,
         };

@@ -256,7 +256,7 @@ impl Groups {
             classic_bytes_max: (cx.config.memory_bytes / 8)
                 .clamp(CLASSIC_BYTES_MIN, CLASSIC_BYTES_MAX),
             budget: self.budget.clone(),
-            is_wall_trusted: self.wall.is_trusted(cx.now) && cx.fitness.is_clock_confirmed,
+            wall_trusted_ms: if cx.fitness.is_clock_confirmed { self.wall.trusted_ms(cx.now) } else { 0 },
             connection: None,
             subject: &Subject::Unauthenticated,
         }
@@ -436,9 +436,9 @@ impl GroupsHandler<'_> {
         if is_tick {
             self.groups.paused.0 += cx.now.monotonic.since(self.groups.tick_at);
             self.groups.tick_at = cx.now.monotonic + TICK;
-            self.groups.wall.observe(cx.now, cx.config.groups.offsets_retention_ms);
+            self.groups.wall.observe(cx.now);
             if cx.fitness.is_peer_far_behind {
-                self.groups.wall.on_peer_behind(cx.now, cx.config.groups.offsets_retention_ms);
+                self.groups.wall.on_peer_behind(cx.now);
             }
         }
 

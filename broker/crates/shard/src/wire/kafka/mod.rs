@@ -149,7 +149,7 @@ fn surroundings<'a>(
         groups: GroupTimes {
             session_timeout_ms: config.groups.session_timeout_ms,
             heartbeat_interval_ms: config.groups.heartbeat_interval_ms,
-            offsets_retention_ms: config.groups.offsets_retention_ms,
+            offsets_retention_ms: config.groups.offsets_retention_ms_min(),
         },
     };
     Surroundings {
