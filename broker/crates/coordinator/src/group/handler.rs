@@ -194,8 +194,9 @@ impl GroupHandler<'_> {
         let mut header = Header { epoch, used_at, ..self.group.header };
         if self.group.is_void() {
             header.beginning = Beginning {
-                // Add 1 ms, so that records appended earlier in this same millisecond do not count as new.
-                at: Wall(self.cx.now.wall.0.saturating_add(1)),
+                // Use the slowest broker's clock, so that every later record counts as new. Add 1 ms, so that records
+                // appended earlier in this same millisecond do not.
+                at: Wall(self.cx.now.wall.0.saturating_sub_unsigned(self.cx.clock_lead_ms).saturating_add(1)),
                 first_new_partition: self.cx.metadata.next_partition(),
             };
         }

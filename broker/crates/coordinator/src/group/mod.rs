@@ -137,6 +137,8 @@ pub struct Context<'a> {
     pub budget: WorkBudget,
     /// The longest retention period that the wall clock may end; see [`WallWatch`].
     pub wall_trusted_ms: u64,
+    /// How far this broker's clock may be ahead of the clock of a partition's leader, in ms.
+    pub clock_lead_ms: u64,
     /// The connection on which the current request arrived.
     pub connection: Option<ConnectionId>,
     /// The sender of the current request. The response includes only groups and topics that this subject may describe.

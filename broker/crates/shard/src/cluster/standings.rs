@@ -36,6 +36,10 @@ const FAR_BEHIND_MS: i64 = 3_600_000;
 /// How long a clock or bucket fault must last before the broker counts as unfit. The delay is needed because brokers do
 /// not all recover at the same moment after a bucket outage.
 const UNFIT_AFTER: Nanos = Nanos::from_secs(8);
+/// A lead of up to this many ms cannot be told from the delay of a message.
+const LEAD_NOISE_MS: u64 = 5;
+/// A larger lead is rounded up to a multiple of this, because each change is sent to all shards.
+const LEAD_STEP_MS: u64 = 50;
 const CHECK_PAUSE: Nanos = Nanos::from_secs(2);
 
 /// A broker's report on its own clock and bucket access.
@@ -67,6 +71,8 @@ variants!(Access {
 pub(crate) struct Standings {
     /// The latest standing of each other broker, with its arrival time.
     peers: BTreeMap<BrokerId, (Standing, Monotonic)>,
+    /// The standing before that one, as a second sample of each broker's clock.
+    earlier: BTreeMap<BrokerId, (Standing, Monotonic)>,
     check: Check,
     checked: Option<Result<(), BucketError>>,
     faulty_since: Option<Monotonic>,
@@ -97,7 +103,8 @@ impl Standing {
 
 impl Standings {
     pub fn on_standing(&mut self, from: BrokerId, standing: Standing, now: Monotonic) {
-        self.peers.insert(from, (standing, now));
+        let replaced = self.peers.insert(from, (standing, now));
+        self.earlier.extend(replaced.map(|sample| (from, sample)));
     }
 
     /// Sends this broker's standing without delay. The other broker may have restarted, and cannot expire anything
@@ -136,6 +143,7 @@ impl Standings {
         }
         let is_clock_confirmed = clocks.is_own_confirmed() || is_planted(Bug::OwnClockTrusted);
         Fitness {
+            clock_lead_ms: self.own_lead_ms(cx),
             is_clock_confirmed,
             is_clock_wrong: clocks.is_own_wrong(),
             is_peer_far_behind: clocks.lead_ms_min < -FAR_BEHIND_MS,
@@ -202,15 +210,24 @@ impl Standings {
         }
     }
 
+    /// How far this broker's clock is ahead of the slowest one. A delayed standing looks like a slow clock, so the less
+    /// delayed of each broker's two samples counts.
+    fn own_lead_ms(&self, cx: &Cx<'_>) -> u64 {
+        let leads = self.peers.iter().filter_map(|(broker, latest)| {
+            let samples = self.earlier.get(broker).into_iter().chain([latest]);
+            samples.map(|sample| peer_lead_ms(cx, sample)).max()
+        });
+        match leads.fold(0, i64::min).unsigned_abs() {
+            ..=LEAD_NOISE_MS => 0,
+            lead_ms => (lead_ms + LEAD_NOISE_MS).next_multiple_of(LEAD_STEP_MS),
+        }
+    }
+
     fn compare_clocks(&self, cx: &Cx<'_>) -> Clocks {
         let all = cx.view.state().brokers().count();
         let mut clocks = Clocks { all, agreeing: 1, ahead: 0, behind: 0, lead_ms_min: 0 };
-        for (standing, arrival) in self.peers.values() {
-            // The other broker's time is extrapolated with the monotonic clock, so a jump in the local clock is
-            // detected immediately.
-            let elapsed_ms = (cx.now.monotonic - *arrival).as_millis();
-            let theirs = standing.wall.0.saturating_add_unsigned(elapsed_ms);
-            let lead_ms = theirs.saturating_sub(cx.now.wall.0);
+        for sample in self.peers.values() {
+            let lead_ms = peer_lead_ms(cx, sample);
             clocks.lead_ms_min = clocks.lead_ms_min.min(lead_ms);
             match lead_ms {
                 _ if lead_ms > CLOCKS_APART_MS_MAX => clocks.ahead += 1,
@@ -220,6 +237,13 @@ impl Standings {
         }
         clocks
     }
+}
+
+/// The other broker's clock minus this broker's. Its time is extrapolated with the monotonic clock, so a jump in the local
+/// clock is detected immediately.
+fn peer_lead_ms(cx: &Cx<'_>, (standing, arrival): &(Standing, Monotonic)) -> i64 {
+    let elapsed_ms = (cx.now.monotonic - *arrival).as_millis();
+    standing.wall.0.saturating_add_unsigned(elapsed_ms).saturating_sub(cx.now.wall.0)
 }
 
 /// Whether the brokers exchange standings. Brokers running release 0.4.0 do not support them.

@@ -12,6 +12,8 @@ pub struct Fitness {
     /// Whether another broker's clock is over an hour behind, in which case the other broker stores timestamps that are
     /// too old.
     pub is_peer_far_behind: bool,
+    /// An upper bound on how far this broker's clock is ahead of the slowest one, in ms.
+    pub clock_lead_ms: u64,
     /// The brokers that should not lead, because they are slow, have failed repeatedly, or have a faulty clock or bucket
     /// access. They lead only if no other broker can.
     pub unfit: Vec<BrokerId>,

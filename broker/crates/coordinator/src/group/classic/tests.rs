@@ -71,6 +71,7 @@ impl Scene {
             classic_bytes_max: 4 << 20,
             budget: Default::default(),
             wall_trusted_ms: u64::MAX,
+clock_lead_ms: 0,
             connection: None,
             subject: &Subject::UNSECURED,
         };

@@ -257,6 +257,7 @@ impl Groups {
                 .clamp(CLASSIC_BYTES_MIN, CLASSIC_BYTES_MAX),
             budget: self.budget.clone(),
             wall_trusted_ms: if cx.fitness.is_clock_confirmed { self.wall.trusted_ms(cx.now) } else { 0 },
+            clock_lead_ms: cx.fitness.clock_lead_ms,
             connection: None,
             subject: &Subject::Unauthenticated,
         }
