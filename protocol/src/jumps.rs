@@ -1,4 +1,5 @@
-//! Offset jumps: the ranges of offsets that a restore or a recovery has skipped in a partition.
+//! Offset jumps: the ranges of offsets that a partition has skipped in a restore or a recovery, or because it
+//! replaces a topic that Kafka consumers were reading.
 //!
 //! A jump has no records. So a position inside a jump means the jump's end, and counts of records leave the jump out.
 

@@ -106,6 +106,10 @@ fn write_groups(page: &mut Exposition, all: &[RankedGroup], count_max: usize) {
     for (group, topic, lag) in &lags {
         page.sample(&[("group", group), ("topic", topic)], lag.lost);
     }
+    page.family(families::GROUP_SKIPPED_RECORDS);
+    for (group, topic, lag) in &lags {
+        page.sample(&[("group", group), ("topic", topic)], lag.skipped);
+    }
 }
 
 fn write_queues(page: &mut Exposition, all: &QueueList, count_max: usize) {

@@ -106,6 +106,8 @@ families! {
             "Records behind a group's committed offsets. Topics without their own series are summed as (other).";
         GROUP_LAG_SECONDS [group, topic] "Age of the oldest record behind a group's committed offsets.";
         GROUP_LOST_RECORDS [group, topic] "Records that were deleted before a group read them, since its last reset.";
+        GROUP_SKIPPED_RECORDS [group, topic]
+            "Retained records that a Kafka consumer jumped over when it found its position deleted.";
         GROUPS_LAG_UNKNOWN [] "Groups whose lag could not be looked up in time.";
         GROUPS_OMITTED [] "Number of groups that have no series, because of admin.series_max.";
         QUEUE_RECORDS [topic, queue, state] "Unfinished records of a queue.";

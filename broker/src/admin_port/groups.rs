@@ -114,12 +114,6 @@ pub fn group(
     let lags = ShowLag { group: name.clone() }.run(&session)?;
     let mut topics: Vec<_> = lags.iter().map(|row| row.topic.clone()).collect();
     topics.dedup();
-
-    // A partition that has neither an owner nor a committed offset has no row in `lags`, so count the partitions from
-    // the metadata.
-    let view = site.view()?;
-    let partitions: usize =
-        topics.iter().filter_map(|topic| Some(view.topic(topic)?.assignments.len())).sum();
     let known = lags.iter().filter_map(|row| row.lag);
     Ok(GroupView {
         actions: actions::allowed(site, viewer, Target::Group(&name)),
@@ -127,7 +121,7 @@ pub fn group(
         page: Page::of(&lags, skip, Clone::clone),
         lag: known.clone().sum(),
         lag_seconds: lags.iter().filter_map(|row| row.lag_seconds).max().unwrap_or(0),
-        unknown_partitions: partitions.saturating_sub(known.count()),
+        unknown_partitions: lags.len() - known.count(),
         topics,
     })
 }

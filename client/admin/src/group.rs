@@ -94,6 +94,8 @@ results! {
         lag: Option<u64> = lag.lag,
         lag_seconds: Option<u64> = lag.lag_time.map(|time| time.as_secs()),
         lost: u64 = lag.lost,
+        /// Retained records that a Kafka consumer jumped over when it found its position deleted.
+        skipped: u64 = lag.skipped,
         owner: String = lag.partition.owner,
     }
 
@@ -157,7 +159,7 @@ impl Operation for DescribeGroup {
 
 input! {
     /// For each partition, show the owner, the committed offset, the lag in records and in seconds, and the lost
-    /// records.
+    /// and skipped records.
     pub struct ShowLag {
         /// Name of the group.
         pub group: String,
@@ -190,6 +192,13 @@ impl Operation for ShowLag {
         if let Some(warning) = held_back_warning(&held_back) {
             session.warn(warning);
         }
+        if let Some(lag) = lags.iter().find(|lag| lag.skipped > 0) {
+            session.warn(format!(
+                "the group has skipped retained records: stop its members, and go back to them with \
+                 `corelog group reset GROUP {} --skipped`",
+                lag.partition.topic
+            ));
+        }
         Ok(lags.into_iter().map(PartitionLag::of).collect())
     }
 }
@@ -212,23 +221,31 @@ input! {
         /// Instead, skip this many records in each partition, or rewind if negative.
         #[arg(long, value_name = "COUNT", group = "target", allow_negative_numbers = true)]
         shift: Option<i64>,
+        /// Instead, go back to the records that `group lag` shows as skipped.
+        #[arg(long, group = "target")]
+        #[serde(default)]
+        skipped: bool,
     }
 }
 
 impl ResetGroup {
     fn plan(&self, session: &Session) -> Result<Vec<Reset>> {
         let Self { group, topic, partitions, .. } = self;
-        let target = match (self.to, self.shift) {
-            (Some(place), None) => ResetTo::Position(place.position()),
-            (None, Some(shift)) => ResetTo::Shift(shift),
+        let target = match (self.to, self.shift, self.skipped) {
+            (Some(place), None, false) => ResetTo::Position(place.position()),
+            (None, Some(shift), false) => ResetTo::Shift(shift),
+            (None, None, true) => ResetTo::Skipped,
             _ => {
-                return Err(ErrorKind::Input
-                    .error("the new position is unclear", "give either `to` or `shift`"));
+                return Err(ErrorKind::Input.error(
+                    "the new position is unclear",
+                    "give one of `to`, `shift` and `skipped`",
+                ));
             }
         };
 
         let mut plan = session.admin.plan_reset(group, topic, target)?;
-        if let Some(&partition) = partitions.iter().find(|number| **number as usize >= plan.len()) {
+        let count = session.admin.describe_topic(topic)?.settings.partitions;
+        if let Some(&partition) = partitions.iter().find(|number| **number >= count) {
             return Err(corelog::Error::UnknownPartition {
                 topic: topic.as_str().into(),
                 partition,
@@ -238,6 +255,10 @@ impl ResetGroup {
         plan.retain(|reset| {
             partitions.is_empty() || partitions.contains(&reset.partition.partition)
         });
+        if plan.is_empty() {
+            let problem = format!("the group has skipped no retained record of topic {topic}");
+            return Err(ErrorKind::NotFound.error(problem, "see `corelog group lag`"));
+        }
 
         if let Some(Place::Offset(wanted)) = self.to {
             for Reset { partition, to, .. } in plan.iter().filter(|reset| reset.to.0 != wanted) {
@@ -264,18 +285,12 @@ impl Operation for ResetGroup {
 impl Change for ResetGroup {
     fn preview(&self, session: &Session) -> Result<Preview> {
         let mut preview = refusal_for_members(session, &self.group)?;
-        preview.offsets = self.plan(session)?.iter().map(OffsetChange::of).collect();
+        let plan = self.plan(session)?;
+        preview.offsets = plan.iter().map(OffsetChange::of).collect();
 
-        let mut overwritten = 0;
-        let mut skipped = 0u64;
-        let mut repeated = 0u64;
-        for &OffsetChange { from, to, .. } in &preview.offsets {
-            let Some(from) = from else { continue };
-            overwritten += 1;
-            skipped = skipped.saturating_add(to.saturating_sub(from));
-            repeated = repeated.saturating_add(from.saturating_sub(to));
-        }
-
+        let overwritten = plan.iter().filter(|reset| reset.from.is_some()).count() as u64;
+        let skipped = plan.iter().map(|reset| reset.skips).fold(0, u64::saturating_add);
+        let repeated = plan.iter().map(|reset| reset.repeats).fold(0, u64::saturating_add);
         if overwritten > 0 {
             let text = format!(
                 "Overwrites {}. The group skips {}, and reads {} again.",

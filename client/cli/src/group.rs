@@ -41,7 +41,10 @@ pub fn run(runner: Runner<'_>, command: &GroupCommand) -> Result<()> {
             runner.report(describe, of_group(&describe.group), description_text)
         }
         GroupCommand::Lag(lag) => runner.report(lag, of_group(&lag.group), |partitions| {
-            table_of("topic partition committed end lag lag_seconds lost owner text", partitions)
+            table_of(
+                "topic partition committed end lag lag_seconds lost skipped owner text",
+                partitions,
+            )
         }),
         GroupCommand::Reset(reset) => runner.change(reset, of_group(&reset.group), |offsets| {
             table_of("partition from to", offsets)

@@ -7,7 +7,7 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     CommittedOffset, GROUP_HOMES, GROUP_PAGE_MAX, GroupDelete, GroupDescribe, GroupDescribeReply,
     GroupList, GroupOffsets, GroupPartition, GroupPrune, GroupRemoveMember, GroupReply,
-    GroupRequest, GroupReset, GroupSummary,
+    GroupRequest, GroupReset, GroupSummary, SHARE_PROTOCOL_TYPE,
 };
 
 use super::async_admin::AsyncAdmin;
@@ -38,6 +38,9 @@ pub struct PartitionLag {
     /// Number of offsets that retention or a trim deleted before the group read them. Counts from the group's last
     /// reset, and includes deleted offsets that no member has encountered yet.
     pub lost: u64,
+    /// Number of retained records that a Kafka consumer jumped over when it found its position deleted.
+    /// [`ResetTo::Skipped`] goes back to them.
+    pub skipped: u64,
 }
 
 impl PartitionLag {
@@ -55,10 +58,13 @@ impl PartitionLag {
         let is_known = partition.committed.is_some() || !partition.owner_is_kafka;
         let lag = is_known.then_some(backlog);
         let lag_time = lag.and_then(|lag| if lag == 0 { Some(Duration::ZERO) } else { bounds.age });
-        let lost = partition.committed.as_ref().map_or(0, |committed| {
-            committed.lost.saturating_add(bounds.jumps.count(committed.offset..bounds.log_start))
+        let (lost, skipped) = partition.committed.as_ref().map_or((0, 0), |committed| {
+            let CommittedOffset { offset, lost, skipped_start, skipped_end, .. } = *committed;
+            let (start, count) = (bounds.log_start, |offsets| bounds.jumps.count(offsets));
+            let deleted = count(offset..start) + count(skipped_start..skipped_end.min(start));
+            (lost.saturating_add(deleted), count(skipped_start.max(start)..skipped_end))
         });
-        Self { partition, end, stable_end: bounds.stable_end, lag, lag_time, lost }
+        Self { partition, end, stable_end: bounds.stable_end, lag, lag_time, lost, skipped }
     }
 
     /// Whether the committed offset is beyond the partition's end, so that the group would skip the next records.
@@ -77,6 +83,8 @@ pub enum ResetTo {
     Position(Position),
     /// Distance from the committed offset without offset jumps, negative to go back. Counts from the log start if no offset is committed.
     Shift(i64),
+    /// The first record in [`PartitionLag::skipped`]. Partitions without skipped records are left out of the plan.
+    Skipped,
 }
 
 /// The change of one committed offset.
@@ -89,6 +97,10 @@ pub struct Reset {
     pub from: Option<Offset>,
     /// The new offset.
     pub to: Offset,
+    /// How many retained records the group skips. Without a committed offset, they count from the log start.
+    pub skips: u64,
+    /// How many records the group goes back by.
+    pub repeats: u64,
     id: PartitionId,
 }
 
@@ -135,8 +147,8 @@ impl AsyncAdmin {
         }
     }
 
-    /// Returns a group's partitions, sorted by topic and number. A partition is included if it has a subscriber, an
-    /// owner or a committed offset.
+    /// Returns a group's partitions, sorted by topic and number. A partition is included if it has a subscriber or
+    /// an owner, or if the group has a committed offset anywhere in its topic.
     ///
     /// # Errors
     /// As for [`describe_group`](Self::describe_group).
@@ -187,23 +199,30 @@ impl AsyncAdmin {
             known => known?,
         };
         let known: BTreeMap<_, _> =
-            known.into_iter().filter_map(|it| Some((it.id, it.committed?.offset))).collect();
+            known.into_iter().filter_map(|it| Some((it.id, it.committed?))).collect();
         let at = if let ResetTo::Position(at) = to { at } else { Position::Beginning };
         let queries: Vec<_> = (0..places.len() as u32).map(|index| (topic, index, at)).collect();
         let bounds = self.look_up(&queries).await?;
-        let resets = (0..).zip(places).zip(bounds).map(|((partition, place), bounds)| {
-            let from = known.get(&place.partition).copied();
-            let wanted = match to {
+        let resets = (0..).zip(places).zip(bounds).filter_map(|((partition, place), bounds)| {
+            let committed = known.get(&place.partition);
+            let from = committed.map(|committed| committed.offset);
+            let clamped = |offset: Offset| offset.max(bounds.log_start).min(bounds.committed_end);
+            let position = clamped(from.unwrap_or_default());
+            let to = clamped(match to {
                 ResetTo::Position(_) => bounds.found,
                 ResetTo::Shift(by) => bounds.jumps.shift(from.unwrap_or(bounds.found), by),
-            };
-            let to = wanted.max(bounds.log_start).min(bounds.committed_end);
-            Reset {
+                ResetTo::Skipped => {
+                    committed.filter(|it| it.skipped_end > bounds.log_start)?.skipped_start
+                }
+            });
+            Some(Reset {
                 partition: TopicPartition { topic: topic.into(), partition },
                 from,
                 to,
+                skips: bounds.jumps.count(position..to),
+                repeats: bounds.jumps.count(to..position),
                 id: place.partition,
-            }
+            })
         });
         Ok(resets.collect())
     }
@@ -277,6 +296,25 @@ impl AsyncAdmin {
             }
         }
         Ok(kept)
+    }
+
+    /// A group that has a Kafka member that subscribes to this topic name.
+    pub(super) async fn kafka_group_reading(&self, topic: &str) -> Result<Option<String>, Error> {
+        for group in self.list_groups().await? {
+            if group.members == 0 || group.protocol_type == SHARE_PROTOCOL_TYPE {
+                continue;
+            }
+            let members = self.describe_group(&group.name).await?.members;
+            let of_kafka = members.into_iter().filter(|member| !member.client_host.is_empty());
+            if of_kafka
+                .filter_map(|member| member.subscription)
+                .flat_map(|it| it.topics)
+                .any(|name| name == topic)
+            {
+                return Ok(Some(group.name));
+            }
+        }
+        Ok(None)
     }
 
     async fn ask_group(&self, request: GroupRequest) -> Result<GroupReply, Error> {

@@ -26,6 +26,8 @@ pub struct Lag {
     pub has_unknown_time: bool,
     /// Sum of [`PartitionLag::lost`].
     pub lost: u64,
+    /// Sum of [`PartitionLag::skipped`].
+    pub skipped: u64,
 }
 
 /// A group with its lag.
@@ -47,6 +49,7 @@ impl Lag {
             time: self.time.max(other.time),
             has_unknown_time: self.has_unknown_time || other.has_unknown_time,
             lost: self.lost.saturating_add(other.lost),
+            skipped: self.skipped.saturating_add(other.skipped),
         }
     }
 }
@@ -58,6 +61,7 @@ impl From<&PartitionLag> for Lag {
             time: partition.lag_time.unwrap_or_default(),
             has_unknown_time: partition.lag > Some(0) && partition.lag_time.is_none(),
             lost: partition.lost,
+            skipped: partition.skipped,
         }
     }
 }
@@ -72,7 +76,7 @@ impl RankedGroup {
     /// Sort key. A group that needs more attention has a greater key. Time is rounded to whole seconds, so that the
     /// order of up-to-date groups does not change with every call.
     fn urgency(&self) -> impl Ord + use<> {
-        let Lag { records, time, has_unknown_time, lost } = self.lag().unwrap_or_default();
+        let Lag { records, time, has_unknown_time, lost, skipped } = self.lag().unwrap_or_default();
         let is_stuck = self.group.state == GroupState::Stuck;
         (
             is_stuck,
@@ -80,7 +84,7 @@ impl RankedGroup {
             time.as_secs(),
             records,
             self.topics.is_none(),
-            lost > 0,
+            lost > 0 || skipped > 0,
             self.group.members > 0,
         )
     }

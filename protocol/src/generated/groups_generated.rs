@@ -147,6 +147,8 @@ impl<'a> CommittedOffset<'a> {
     pub const VT_LEADER_EPOCH: ::flatbuffers::VOffsetT = 8;
     pub const VT_TEXT: ::flatbuffers::VOffsetT = 10;
     pub const VT_LOST: ::flatbuffers::VOffsetT = 12;
+    pub const VT_SKIPPED_START: ::flatbuffers::VOffsetT = 14;
+    pub const VT_SKIPPED_END: ::flatbuffers::VOffsetT = 16;
 
     #[inline]
     pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -159,6 +161,8 @@ impl<'a> CommittedOffset<'a> {
         args: &'args CommittedOffsetArgs<'args>
     ) -> ::flatbuffers::WIPOffset<CommittedOffset<'bldr>> {
         let mut builder = CommittedOffsetBuilder::new(_fbb);
+        builder.add_skipped_end(args.skipped_end);
+        builder.add_skipped_start(args.skipped_start);
         builder.add_lost(args.lost);
         builder.add_leader_epoch(args.leader_epoch);
         builder.add_offset(args.offset);
@@ -207,6 +211,22 @@ impl<'a> CommittedOffset<'a> {
         // which contains a valid value in this slot
         unsafe { self._tab.get::<u64>(CommittedOffset::VT_LOST, Some(0)).unwrap()}
     }
+
+    #[inline]
+    pub fn skipped_start(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(CommittedOffset::VT_SKIPPED_START, Some(0)).unwrap()}
+    }
+
+    #[inline]
+    pub fn skipped_end(&self) -> u64 {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<u64>(CommittedOffset::VT_SKIPPED_END, Some(0)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for CommittedOffset<'_> {
@@ -220,6 +240,8 @@ impl ::flatbuffers::Verifiable for CommittedOffset<'_> {
             .visit_field::<u64>("leader_epoch", Self::VT_LEADER_EPOCH, false)?
             .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("text", Self::VT_TEXT, false)?
             .visit_field::<u64>("lost", Self::VT_LOST, false)?
+            .visit_field::<u64>("skipped_start", Self::VT_SKIPPED_START, false)?
+            .visit_field::<u64>("skipped_end", Self::VT_SKIPPED_END, false)?
             .finish();
         Ok(())
     }
@@ -231,6 +253,8 @@ pub struct CommittedOffsetArgs<'a> {
     pub leader_epoch: u64,
     pub text: Option<::flatbuffers::WIPOffset<&'a str>>,
     pub lost: u64,
+    pub skipped_start: u64,
+    pub skipped_end: u64,
 }
 
 impl<'a> Default for CommittedOffsetArgs<'a> {
@@ -242,6 +266,8 @@ impl<'a> Default for CommittedOffsetArgs<'a> {
             leader_epoch: 0,
             text: None,
             lost: 0,
+            skipped_start: 0,
+            skipped_end: 0,
         }
     }
 }
@@ -278,6 +304,16 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> CommittedOffsetBuilder<'a, 'b
     }
 
     #[inline]
+    pub fn add_skipped_start(&mut self, skipped_start: u64) {
+        self.fbb_.push_slot::<u64>(CommittedOffset::VT_SKIPPED_START, skipped_start, 0);
+    }
+
+    #[inline]
+    pub fn add_skipped_end(&mut self, skipped_end: u64) {
+        self.fbb_.push_slot::<u64>(CommittedOffset::VT_SKIPPED_END, skipped_end, 0);
+    }
+
+    #[inline]
     pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> CommittedOffsetBuilder<'a, 'b, A> {
         let start = _fbb.start_table();
         CommittedOffsetBuilder {
@@ -301,6 +337,8 @@ impl ::core::fmt::Debug for CommittedOffset<'_> {
         ds.field("leader_epoch", &self.leader_epoch());
         ds.field("text", &self.text());
         ds.field("lost", &self.lost());
+        ds.field("skipped_start", &self.skipped_start());
+        ds.field("skipped_end", &self.skipped_end());
         ds.finish()
     }
 }

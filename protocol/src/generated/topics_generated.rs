@@ -2940,6 +2940,7 @@ impl<'a> ::flatbuffers::Follow<'a> for TopicUndelete<'a> {
 impl<'a> TopicUndelete<'a> {
     pub const VT_ID: ::flatbuffers::VOffsetT = 4;
     pub const VT_NAME: ::flatbuffers::VOffsetT = 6;
+    pub const VT_FORCE: ::flatbuffers::VOffsetT = 8;
 
     #[inline]
     pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2954,6 +2955,7 @@ impl<'a> TopicUndelete<'a> {
         let mut builder = TopicUndeleteBuilder::new(_fbb);
         if let Some(x) = args.name { builder.add_name(x); }
         builder.add_id(args.id);
+        builder.add_force(args.force);
         builder.finish()
     }
 
@@ -2973,6 +2975,14 @@ impl<'a> TopicUndelete<'a> {
         // which contains a valid value in this slot
         unsafe { self._tab.get::<::flatbuffers::ForwardsUOffset<&str>>(TopicUndelete::VT_NAME, None)}
     }
+
+    #[inline]
+    pub fn force(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(TopicUndelete::VT_FORCE, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for TopicUndelete<'_> {
@@ -2983,6 +2993,7 @@ impl ::flatbuffers::Verifiable for TopicUndelete<'_> {
         v.visit_table(pos)?
             .visit_field::<u32>("id", Self::VT_ID, false)?
             .visit_field::<::flatbuffers::ForwardsUOffset<&str>>("name", Self::VT_NAME, false)?
+            .visit_field::<bool>("force", Self::VT_FORCE, false)?
             .finish();
         Ok(())
     }
@@ -2991,6 +3002,7 @@ impl ::flatbuffers::Verifiable for TopicUndelete<'_> {
 pub struct TopicUndeleteArgs<'a> {
     pub id: u32,
     pub name: Option<::flatbuffers::WIPOffset<&'a str>>,
+    pub force: bool,
 }
 
 impl<'a> Default for TopicUndeleteArgs<'a> {
@@ -2999,6 +3011,7 @@ impl<'a> Default for TopicUndeleteArgs<'a> {
         TopicUndeleteArgs {
             id: 0,
             name: None,
+            force: false,
         }
     }
 }
@@ -3017,6 +3030,11 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> TopicUndeleteBuilder<'a, 'b, 
     #[inline]
     pub fn add_name(&mut self, name: ::flatbuffers::WIPOffset<&'b  str>) {
         self.fbb_.push_slot_always::<::flatbuffers::WIPOffset<_>>(TopicUndelete::VT_NAME, name);
+    }
+
+    #[inline]
+    pub fn add_force(&mut self, force: bool) {
+        self.fbb_.push_slot::<bool>(TopicUndelete::VT_FORCE, force, false);
     }
 
     #[inline]
@@ -3040,6 +3058,7 @@ impl ::core::fmt::Debug for TopicUndelete<'_> {
         let mut ds = f.debug_struct("TopicUndelete");
         ds.field("id", &self.id());
         ds.field("name", &self.name());
+        ds.field("force", &self.force());
         ds.finish()
     }
 }

@@ -352,6 +352,9 @@ pub enum OffsetSearch {
     Backlog,
     /// The first offset that is read from the disks. Older records are only in the bucket.
     LocalStart,
+    /// The offset at which a Kafka client began to fetch after it had last asked for the partition's bounds. The number
+    /// is a checksum of the client's account. Only a partition whose oldest records have been deleted keeps track.
+    ReaderStart(u32),
 }
 
 impl OffsetSearch {
@@ -367,6 +370,7 @@ impl OffsetSearch {
             (3, 0) => Ok(Some(Self::HighestTimestamp)),
             (4, 0) => Ok(Some(Self::LogEnd)),
             (5, 0) => Ok(Some(Self::LocalStart)),
+            (6, _) if let Ok(reader) = time.try_into() => Ok(Some(Self::ReaderStart(reader))),
             (0..=5, _) => Err(MalformedError::new("offsets: time without a search by time")),
             _ => Err(MalformedError::new("offsets: search")),
         }
@@ -382,6 +386,7 @@ impl OffsetSearch {
             Self::HighestTimestamp => (3, 0),
             Self::LogEnd => (4, 0),
             Self::LocalStart => (5, 0),
+            Self::ReaderStart(reader) => (6, reader.into()),
         }
     }
 }

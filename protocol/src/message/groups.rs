@@ -135,6 +135,11 @@ tables! {
         /// Number of records that retention or a trim deleted before the group read them. Only a reset can lower this
         /// count, never a commit.
         lost: u64,
+        /// Start of the retained records that a Kafka consumer jumped over when its position had been deleted. Only the
+        /// coordinator sets this range.
+        skipped_start: Offset,
+        /// The offset after those records.
+        skipped_end: Offset,
     } where it {
         it.text.len() <= OFFSET_TEXT_BYTES_MAX => "the text of an offset has more than 4 KiB",
     };

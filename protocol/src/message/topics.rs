@@ -431,6 +431,8 @@ tables! {
         id: TopicId,
         /// The topic's old name or a new one. No live topic may have this name.
         name: String as present,
+        /// Whether to use the name even if Kafka consumers have lately read another topic under it.
+        force: bool,
     } where it {
         it.name.len() <= STRING_BYTES_MAX => "topic undelete: length of name",
     };

@@ -14,6 +14,7 @@ fn offset() -> CommittedOffset {
         leader_epoch: Epoch(3),
         text: "note".into(),
         lost: 9,
+        ..CommittedOffset::default()
     }
 }
 

@@ -456,7 +456,7 @@ pub fn deleted_topic_list_reply() -> DeletedTopicListReply {
 }
 
 pub fn topic_undelete() -> TopicUndelete {
-    TopicUndelete { id: TopicId(5), name: "orders".into() }
+    TopicUndelete { id: TopicId(5), name: "orders".into(), force: false }
 }
 
 pub fn topic_undelete_reply() -> TopicUndeleteReply {

@@ -14,7 +14,7 @@
 use corelog_base::codec::{DecodeError, Reader, Writer};
 use corelog_protocol::frame::FrameHeader;
 use corelog_protocol::ids::PartitionId;
-use corelog_protocol::message::{GroupRequest, OffsetSearch, OffsetsQuery, QueueRequest};
+use corelog_protocol::message::{GroupRequest, OffsetSearch, Offsets, OffsetsQuery, QueueRequest};
 
 use crate::{Request, Subject};
 
@@ -27,6 +27,8 @@ pub enum LeaderRequest {
     Queue(QueueRequest),
     /// Asks for the offset of the first record whose timestamp is at or after this one.
     FirstFrom { partition: PartitionId, timestamp: i64 },
+    /// Asks about partitions of one lane. There is at least one query. Needs cluster version 6.
+    Offsets(Vec<OffsetsQuery>),
     /// Asks a group coordinator to return a page of the group's offsets, or to remove a member.
     Group { home: PartitionId, request: GroupRequest },
 }
@@ -45,6 +47,7 @@ impl LeaderRequest {
     pub fn partition(&self) -> PartitionId {
         match self {
             Self::Queue(request) => request.partition(),
+            Self::Offsets(queries) => queries[0].partition,
             Self::FirstFrom { partition, .. } | Self::Group { home: partition, .. } => *partition,
         }
     }
@@ -57,6 +60,7 @@ impl LeaderRequest {
                 search: Some(OffsetSearch::Timestamp(timestamp)),
                 ..OffsetsQuery::bounds(partition)
             }]),
+            Self::Offsets(ref queries) => Request::Offsets(queries.clone()),
             Self::Group { ref request, .. } => Request::Group(Box::new(request.clone())),
         }
     }
@@ -68,6 +72,7 @@ impl Relay {
             LeaderRequest::Queue(_) => 1,
             LeaderRequest::FirstFrom { .. } => 2,
             LeaderRequest::Group { .. } => 3,
+            LeaderRequest::Offsets(_) => 4,
         };
         let mut writer = Writer::new(FORMAT, tag);
         writer.u64(self.token);
@@ -81,6 +86,11 @@ impl Relay {
             LeaderRequest::FirstFrom { partition, timestamp } => {
                 writer.put(partition);
                 writer.u64(timestamp.cast_unsigned());
+            }
+            LeaderRequest::Offsets(queries) => {
+                let mut frame = Vec::new();
+                Offsets { partitions: queries.clone() }.encode(0, &mut frame);
+                writer.bytes(&frame);
             }
             LeaderRequest::Group { home, request } => {
                 let mut frame = Vec::new();
@@ -116,6 +126,10 @@ impl Relay {
                     }
                     _ => return Err(DecodeError),
                 }
+            }
+            4 => {
+                let (_, control) = read_frame(&mut reader)?;
+                LeaderRequest::Offsets(Offsets::decode(control).or(Err(DecodeError))?.partitions)
             }
             _ => return Err(DecodeError),
         };

@@ -12,7 +12,7 @@ use corelog_protocol::message::{
     TransactionProducers, TransactionWrite,
 };
 
-use crate::kafka_group::MemberClaim;
+use crate::kafka_group::{CommitBounds, MemberClaim};
 use crate::{Request, Subject};
 
 const FORMAT: u8 = 1;
@@ -82,6 +82,7 @@ pub struct StagedOffsets {
     /// Whether Kafka's commit rules apply: the member need not own the partitions, and offsets may move backward.
     pub is_kafka: bool,
     pub offsets: Vec<CommittedOffset>,
+    pub bounds: CommitBounds,
 }
 
 /// A message between a coordinator and a lane. The message may be lost, so its sender retries.
@@ -257,11 +258,12 @@ impl From<TransactionWrite> for Write {
             partition: staged.partition,
             offset: staged.offset,
             leader_epoch: staged.leader_epoch,
-            text: String::new(),
             lost: staged.lost,
+            ..CommittedOffset::default()
         });
         let member = MemberClaim { id: write.member, instance: None, epoch: write.member_epoch };
         let staged = StagedOffsets {
+            bounds: CommitBounds::new(),
             group: write.group,
             member,
             is_kafka: false,

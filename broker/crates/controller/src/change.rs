@@ -32,6 +32,7 @@
 //! tag 85, tag 86:       as tag 2 and tag 13, then grace_ms u64
 //! tag 87 TopicUndelete: topic u32, name
 //! tag 88 TopicsPurge:   count u32, count x topic u32
+//! tag 89 TopicsRead:    count u32, count x (topic u32, end u64), now i64
 //! tag 90 MovesPlan:     a selection, see `moves/plan.rs`
 //! tag 91 MoveStep:      move u64, step
 //! outcomes: 0 done, 1 applied, 2 topic exists, 3 unknown topic, 4 invalid, 5 fewer partitions, 6 limit reached,
@@ -46,7 +47,7 @@ use corelog_base::codec::{self, DecodeError, Field, Reader, Variants, Writer, va
 use corelog_base::io::time::Wall;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::Principal;
-use corelog_protocol::ids::{BrokerId, Incarnation, LaneId, TopicId};
+use corelog_protocol::ids::{BrokerId, Incarnation, LaneId, Offset, TopicId};
 use corelog_protocol::message::{AccessEdit, FailedPrecondition, Operation};
 
 use super::admission;
@@ -98,6 +99,11 @@ pub enum Change {
         name: Box<str>,
         changes: TopicChanges,
         edits: Vec<ConfigEdit>,
+    },
+    /// Reports that Kafka consumers read these topics, each with a partition's end.
+    TopicsRead {
+        ends: Vec<(TopicId, Offset)>,
+        now: Wall,
     },
     /// Chooses target lanes for some partitions, and records their moves.
     MovesPlan {
@@ -237,6 +243,7 @@ impl Change {
                 }
                 Ok(state.topics_purge(topics.clone(), PurgeReason::Requested))
             }
+            Self::TopicsRead { ends, now } => state.topics_read(ends, *now),
             Self::MovesPlan { selection } => {
                 Ok(Command::MovesPlan { routes: selection.plan(state).or(Err(Outcome::Invalid))? })
             }
@@ -342,6 +349,7 @@ impl Variants for Change {
             Self::TopicDeleteById { .. } => 86,
             Self::TopicUndelete { .. } => 87,
             Self::TopicsPurge { .. } => 88,
+            Self::TopicsRead { .. } => 89,
             Self::MovesPlan { .. } => 90,
             Self::MoveStep { .. } => 91,
             Self::Access { .. } => 14,
@@ -386,6 +394,10 @@ impl Variants for Change {
                 writer.put(name);
             }
             Self::TopicsPurge { topics } => writer.put(topics),
+            Self::TopicsRead { ends, now } => {
+                writer.put(ends);
+                writer.put(now);
+            }
             Self::MovesPlan { selection } => writer.put(selection),
             Self::MoveStep { id, step } => writer.put(&(*id, *step)),
             Self::TopicAlter { name, changes, edits } => {
@@ -480,6 +492,7 @@ impl Variants for Change {
             },
             87 => Self::TopicUndelete { topic: reader.get()?, name: read_name(reader)? },
             88 => Self::TopicsPurge { topics: reader.get()? },
+            89 => Self::TopicsRead { ends: reader.get()?, now: reader.get()? },
             90 => Self::MovesPlan { selection: reader.get()? },
             91 => Self::MoveStep { id: reader.get()?, step: reader.get()? },
             14 => Self::Access { now: reader.get()?, edits: reader.get()? },
@@ -627,6 +640,7 @@ mod tests {
             Change::TopicDeleteById { topic: TopicId(4), grace_ms: 9 },
             Change::TopicUndelete { topic: TopicId(4), name: "orders".into() },
             Change::TopicsPurge { topics: vec![TopicId(4)] },
+            Change::TopicsRead { ends: vec![(TopicId(3), Offset(7))], now: Wall(9) },
             Change::InLanes {
                 lanes: vec![LaneId(2), LaneId(1)],
                 change: Box::new(Change::TopicAlter { name: "a".into(), changes, edits: vec![] }),

@@ -44,6 +44,7 @@
 //! tag 85 TopicDelete:       topic u32, deleted_at i64, grace_ms u64
 //! tag 86 TopicUndelete:     topic u32, name
 //! tag 87 TopicsPurge:       count u32, count x topic u32, reason u8, version_max u64
+//! tag 88 TopicsRead:        count u32, count x (topic u32, end u64), now i64
 //! tag 90 MovesPlan:         count u32, count x route
 //! tag 91 MoveStep:          move u64, step                      see `moves/mod.rs`
 //! route:    source lane u32, target lane u32, count u32, count x partition u32
@@ -73,7 +74,7 @@ use corelog_base::codec::{
 use corelog_base::io::disk::DirectoryId;
 use corelog_base::io::time::Wall;
 use corelog_protocol::access::Principal;
-use corelog_protocol::ids::{BrokerId, Epoch, Incarnation, LaneId, Position, TopicId};
+use corelog_protocol::ids::{BrokerId, Epoch, Incarnation, LaneId, Offset, Position, TopicId};
 use corelog_protocol::message::{
     AccessEdit, GROUP_NAME_BYTES_MAX, PasswordVerifier, QUEUES_PER_TOPIC_MAX,
 };
@@ -161,6 +162,11 @@ pub enum Command {
         topics: Vec<TopicId>,
         reason: PurgeReason,
         version_max: u64,
+    },
+    /// Records that Kafka consumers read these topics, each with a partition's end. See `state/read_names.rs`.
+    TopicsRead {
+        ends: Vec<(TopicId, Offset)>,
+        now: Wall,
     },
     /// Records new moves, without starting them.
     MovesPlan {
@@ -432,6 +438,7 @@ variants!(Command {
     85 => TopicDelete { topic, deleted_at, grace_ms },
     86 => TopicUndelete { topic, name(read_name) },
     87 => TopicsPurge { topics, reason, version_max },
+    88 => TopicsRead { ends, now },
     90 => MovesPlan { routes },
     91 => MoveStep { id, step },
 });
@@ -513,6 +520,7 @@ mod tests {
                 reason: PurgeReason::Expired,
                 version_max: 8,
             },
+            Command::TopicsRead { ends: vec![(TopicId(3), Offset(7))], now: Wall(9) },
             Command::TopicSetOrdered { topic: TopicId(3), is_ordered: true },
             Command::TopicSetQueues { topic: TopicId(3), digest: 64 },
             Command::TopicMarkQueues { topic: TopicId(3), digest: 64, marks: vec![5, 6] },

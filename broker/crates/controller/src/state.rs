@@ -1,7 +1,7 @@
 //! The replicated metadata state machine. [`State::apply`] is the only way to change it.
 //!
 //! This file handles topics and partitions. `brokers.rs` and `lanes.rs` hold the rules for brokers and lanes,
-//! `files.rs` those for disks and erasure, `deletion.rs` those for deleted topics, `creators.rs` the partition quota,
+//! `files.rs` those for disks and erasure, `deletion.rs` and `read_names.rs` those for deleted topics, `creators.rs` the partition quota,
 //! and `shares.rs` the per-account shares. `moves.rs` moves partitions between lanes, `admissions.rs` lets empty disks replace lost ones, `naming.rs` decides how
 //! certificates map to principals, and `image.rs` serializes the state for snapshots.
 
@@ -15,6 +15,7 @@ mod lanes;
 mod moves;
 mod naming;
 mod pools;
+mod read_names;
 mod shares;
 
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use rpds::RedBlackTreeMapSync;
 
 use self::admissions::Admission;
 pub use self::naming::NamingRefusal;
+use self::read_names::{NameKey, ReadName};
 use self::shares::{Holders, Item};
 pub use self::shares::{Resource, Share};
 use super::access::{AccessError, AccessTable};
@@ -101,6 +103,8 @@ pub struct State {
     topic_by_name: RedBlackTreeMapSync<Box<str>, TopicId>,
     /// The topics that are in their grace period.
     deleted: DeletedTopics,
+    /// The names under which Kafka consumers may have positions.
+    read_names: RedBlackTreeMapSync<NameKey, ReadName>,
     /// See [`Self::last_undelete`].
     last_undelete: u32,
     /// The live or deleted topic that owns each partition range, keyed by the range's first id.
@@ -411,6 +415,7 @@ impl State {
             }
             Command::TopicDeleteAndPurge { name } => self.delete_and_purge(name),
             Command::TopicUndelete { topic, name } => self.undelete(*topic, name),
+            Command::TopicsRead { ends, now } => self.note_reads(ends, *now),
             Command::TopicsPurge { topics, reason, version_max } => {
                 self.purge(topics, *reason, *version_max, purges)
             }
@@ -514,6 +519,7 @@ impl State {
         // Id 0 is never assigned, so that zeroed bytes are not a valid topic id.
         let id = TopicId(self.next_topic.max(1));
         let (range, links) = self.allocate_partitions(id, lanes);
+        let first_offset = self.foreign_position_bound(name, id);
         let name: Box<str> = name.into();
         self.topic_by_name.insert_mut(name.clone(), id);
         let topic = Topic {
@@ -529,6 +535,7 @@ impl State {
             queue_marks: Vec::new(),
             generation: id.0,
             renames: 0,
+            first_offset,
         };
         self.topics.insert_mut(id, Arc::new(topic));
         self.config_bytes += configs.stored_bytes();

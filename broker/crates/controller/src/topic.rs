@@ -2,7 +2,7 @@
 
 use corelog_base::limits::{BODY_BYTES_HARD, PARTITIONS_PER_TOPIC_MAX, TOPIC_NAME_BYTES_MAX};
 use corelog_protocol::compression::UNPACKED_BYTES_MAX;
-use corelog_protocol::ids::{Epoch, LaneId, NameTag, PartitionId, TopicId};
+use corelog_protocol::ids::{Epoch, LaneId, NameTag, Offset, PartitionId, TopicId};
 pub use corelog_protocol::message::TopicChanges;
 use corelog_protocol::message::{Cleanup, CleanupPolicy};
 
@@ -185,6 +185,9 @@ pub struct Topic {
     /// How often the topic has been undeleted under another name, modulo 256. A client that still knows the topic by an
     /// earlier name must not reach it by its ids.
     pub renames: u8,
+    /// The offset of the first record in each partition. It is above 0 only if Kafka consumers were reading an earlier
+    /// topic of this name. The offsets below it are an offset jump.
+    pub first_offset: Offset,
 }
 
 /// Why a change is rejected unless forced. In each case, records with the same key would end up in two partitions.

@@ -474,6 +474,15 @@ fn check_group(cx: &mut Evaluation<'_>, id: BrokerId, fault: &Fault) {
                 this clears after 10 minutes without a loss";
             cx.add(Condition::GroupLostRecords, name, summary, advice);
         }
+        Fault::GroupSkippedRecords { name, topic, index, records } => {
+            let summary = format!(
+                "group {name:?} has skipped {records} retained records after its position was deleted, \
+                 first in topic {topic}, partition {index}"
+            );
+            let advice = "see `corelog group lag`; stop the group's members, and go back to the records \
+                with `corelog group reset GROUP TOPIC --skipped`, or give them up with `--shift 0`";
+            cx.add(Condition::GroupSkippedRecords, name, summary, advice);
+        }
         _ => check_queue(cx, fault),
     }
 }

@@ -70,6 +70,7 @@ conditions! {
     ProducersEvicted: "producers_evicted", Degraded;
     GroupStuck: "group_stuck", Degraded;
     GroupLostRecords: "group_lost_records", Degraded;
+    GroupSkippedRecords: "group_skipped_records", Degraded;
     QueueStuck: "queue_stuck", Degraded;
     WorkerFailing: "worker_failing", Degraded;
     QueueLostJobs: "queue_lost_jobs", Degraded;

@@ -192,6 +192,13 @@ pub enum Fault {
         index: u32,
         records: u64,
     },
+    /// A Kafka consumer has jumped over retained records, in this partition and possibly in others.
+    GroupSkippedRecords {
+        name: Box<str>,
+        topic: Box<str>,
+        index: u32,
+        records: u64,
+    },
     /// A queue is holding back jobs in this partition, because its state has no memory to grow.
     QueueOutOfMemory {
         name: Box<str>,
@@ -447,6 +454,7 @@ variants!(Fault {
     25 => FirstCopy { lane },
     30 => GroupStandstill { name, topic, index, offset, removals, reason },
     31 => GroupLostRecords { name, topic, index, records },
+    36 => GroupSkippedRecords { name, topic, index, records },
     32 => QueueOutOfMemory { name, topic, index },
     33 => DeadLettersStalled { name, topic, index },
     34 => QueueLostJobs { name, topic, index, records },

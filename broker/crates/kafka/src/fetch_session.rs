@@ -24,6 +24,9 @@ const ENTRY_BYTES: usize = size_of::<Entry>() + size_of::<PartitionId>();
 /// After a watch is rejected, the session falls back to long polling for this long.
 const WATCH_PAUSE: Nanos = Nanos::from_secs(2);
 
+/// Even quiet partitions are read this often, so that their topics keep counting as being read.
+const READ_ALL_EVERY: Nanos = Nanos::from_secs(600);
+
 /// The slot for a connection's session, shared with the connection's exchange.
 #[derive(Clone, Debug, Default)]
 pub struct FetchSession(Rc<RefCell<Session>>);
@@ -37,6 +40,7 @@ pub(crate) struct Session {
     /// The partitions in the `Due` state, in the order in which they get space in a response.
     due: VecDeque<PartitionId>,
     watches_paused_until: Option<Monotonic>,
+    read_all_at: Option<Monotonic>,
     held_bytes: usize,
 }
 
@@ -277,6 +281,13 @@ impl Session {
             entry.state = State::Due;
             self.due.push_back(entry.partition);
         }
+    }
+
+    pub fn make_all_due_periodically(&mut self, now: Monotonic) {
+        if self.read_all_at.take_if(|at| *at <= now).is_some() {
+            self.make_all_due();
+        }
+        self.read_all_at.get_or_insert(now + READ_ALL_EVERY);
     }
 
     pub fn due_count(&self) -> usize {

@@ -255,7 +255,11 @@ impl Search<'_> {
             let lanes: BTreeSet<_> = topic.assignments.iter().map(|place| place.lane).collect();
             let own = sample.point.lanes.iter().filter(|lane| lanes.contains(&lane.folder.lane));
 
-            match try_join_all(own.map(|lane| load_record_counts(self.bucket, lane))).await {
+            match try_join_all(
+                own.map(|lane| load_record_counts(self.bucket, lane, topic.first_offset)),
+            )
+            .await
+            {
                 Ok(lanes) => {
                     let all = lanes.into_iter().flatten();
                     let partitions =

@@ -54,6 +54,7 @@ function renderGroup({ state, kind, lag, lag_seconds, members, topics, rows, tot
       "#Lag": (row) => count(row.lag),
       "#Behind": (row) => duration(row.lag_seconds),
       "#Lost": rows.some((row) => row.lost) && ((row) => count(row.lost)),
+      "#Skipped": rows.some((row) => row.skipped) && ((row) => count(row.skipped)),
       Member: (row) => row.owner || "–",
     }),
     pager(total),

@@ -13,9 +13,7 @@ use corelog::{Client, Login, Offset, Position, Record, TopicSettings};
 use corelog_broker::config::Config;
 use corelog_broker::{Broker, LocalCluster, StartError};
 use corelog_kafka::KafkaError;
-use corelog_kafka::message::{
-    EndTxnRequest, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
+use corelog_kafka::message::EndTxnRequest;
 
 use super::{attach, await_status, checkpoint, connect, files_below, url_in, values};
 use crate::kafka_nodes::ask;
@@ -204,21 +202,13 @@ fn clients_outlive(rescue: fn(&Path)) {
     let Some(root) = real_directory() else { return };
     let root = root.path();
     let (client, broker) = start_shop(root);
-    eventually(PATIENCE, || client.admin().describe_topic("__groups"));
 
-    let partitions =
-        vec![OffsetCommitRequestPartition { committed_offset: 1_000, ..Default::default() }];
-    let topics =
-        vec![OffsetCommitRequestTopic { name: "orders".into(), partitions, ..Default::default() }];
-    let commit = OffsetCommitRequest { group_id: "ahead".into(), topics, ..Default::default() };
-    eventually(PATIENCE, || {
-        match ask(broker.kafka_addresses()[0], &commit, 8).unwrap().topics[0].partitions[0]
-            .error_code
-        {
-            KafkaError::NONE => Ok(()),
-            code => Err(code),
-        }
-    });
+    // A commit beyond what is restored, as if the last records had not reached the bucket.
+    let admin = client.admin();
+    let mut plan = admin.plan_reset("ahead", "orders", ResetTo::Position(Position::End)).unwrap();
+    plan.truncate(1);
+    plan[0].to = Offset(1_000);
+    eventually(PATIENCE, || admin.reset_group("ahead", &plan));
 
     let mut producer = client.transactional(TransactionalConfig::new("shop")).unwrap();
     let mut transaction = producer.begin();

@@ -1,9 +1,11 @@
 //! Requests from Kafka consumers and tools: committed offsets, KIP-848 heartbeats, and share groups.
 
+use std::collections::BTreeMap;
+
 use corelog_protocol::ids::{PartitionId, TopicId};
 use corelog_protocol::message::{
     CommittedOffset, GROUP_NAME_BYTES_MAX, GROUP_PAGE_MAX, GroupHeartbeat, MEMBER_PARTITIONS_MAX,
-    OFFSET_TEXT_BYTES_MAX, RACK_BYTES_MAX, SUBSCRIPTION_TOPICS_MAX, Subscription,
+    OFFSET_TEXT_BYTES_MAX, OffsetsAnswer, RACK_BYTES_MAX, SUBSCRIPTION_TOPICS_MAX, Subscription,
 };
 
 use super::classic::ClassicError;
@@ -82,14 +84,20 @@ pub struct OffsetCommit {
     pub member: MemberClaim,
     /// The offset changes, which are applied in this order.
     pub changes: Vec<OffsetChange>,
+    pub bounds: CommitBounds,
 }
+
+/// What the leaders know about the partitions of a commit. `offset_at` is where the consumer began to fetch, if known.
+pub type CommitBounds = BTreeMap<PartitionId, OffsetsAnswer>;
 
 #[derive(Clone, Debug)]
 pub enum OffsetChange {
-    /// Sets a partition's offset. The `lost` field is ignored, because the coordinator keeps the lost-record count that
-    /// it has already stored.
+    /// Sets a partition's offset. The fields about lost and skipped records are ignored, because the coordinator
+    /// maintains them.
     Set(CommittedOffset),
-    Remove(PartitionId),
+    /// A negative offset. kafkajs commits one to reset a position that is out of range: -1 for the partition's end, and
+    /// -2 for its start.
+    Remove { partition: PartitionId, means_end: bool },
 }
 
 /// Asks for one page of committed offsets.
@@ -208,14 +216,14 @@ impl OffsetChange {
     pub fn partition(&self) -> PartitionId {
         match self {
             Self::Set(offset) => offset.partition,
-            Self::Remove(partition) => *partition,
+            Self::Remove { partition, .. } => *partition,
         }
     }
 
     fn text_bytes(&self) -> usize {
         match self {
             Self::Set(offset) => offset.text.len(),
-            Self::Remove(_) => 0,
+            Self::Remove { .. } => 0,
         }
     }
 }

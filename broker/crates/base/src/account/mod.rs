@@ -57,6 +57,11 @@ pub enum Tenant {
 }
 
 impl Account {
+    /// A short name for the account that is the same on all brokers. Two accounts may share one.
+    pub fn checksum(&self) -> u32 {
+        corelog_protocol::checksum::crc32c(self.to_string().as_bytes())
+    }
+
     /// The account of a client without a login.
     ///
     /// Clients number their instances, as in `consumer-billing-7`. All instances are one application, `consumer-billing-*`.

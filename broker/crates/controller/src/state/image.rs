@@ -13,6 +13,7 @@
 //! for each lane: 0 u8, or 1 u8 (made for) or 2 u8 (given to) and a pool's name    only with pools
 //! count u32, count x (broker u32, incarnation u64, version u64, count u32, count x lane u32)    only with admissions
 //! count u32, count x topic | count u32, count x (first u32, count u32)      purged partitions
+//! count u32, count x (checksum of a name u32, topic u32, bound u64, until i64)      from cluster version 6 on
 //! last_undelete u32 | count u32, count x deleted topic           only with deleted topics, or after an undelete
 //! count u32, count x (group, configs), see `group_configs.rs`    only with groups
 //! count u32, count x (account, count u32, count x item)          only with holders. item: topic u32, or 0 u32 and a group
@@ -23,22 +24,22 @@
 //!        | transfer: target u32 (0: none), number u64, makes it preferred u8 | target set (empty: none)
 //!        | 0 u8, or 1 u8 and the move to a disk: broker u32, directory u16, number u64 | 0 u8, or 1 u8 and the erasure u64
 //! topic: id u32 | name | configs | count u32, count x (first u32, count u32)
-//!        | count u32, count x (lane u32, epoch base u32, 0 u32) | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows,
+//!        | count u32, count x (lane u32, epoch base u32, before cluster version 6: 0 u32)
+//!        | flags u8: 1 has an ordered queue, 2 a digest u32 of the queues follows,
 //!          4 their marks follow: count u32, count x u64, 8 generation u32 and renames u8 follow,
-//!          16 other lanes follow: count u32, count x (partition u32, lane u32)
+//!          16 other lanes follow: count u32, count x (partition u32, lane u32), 32 the first offset u64 follows
 //! deleted topic: topic | version u64 | deleted_at i64 | expires_at i64 | account | 0 u8, or 1 u8 and the creator
 //! ```
 //! Brokers, configs, replica sets and positions are encoded as in commands, see `command.rs`.
 
 use std::sync::Arc;
 
-use corelog_base::codec::{
-    DecodeError, Field, Reader, Writer, fields, read_optional, write_optional,
-};
+use corelog_base::codec::{DecodeError, Reader, Writer, fields, read_optional, write_optional};
 use corelog_base::limits::CLUSTER_VERSION_0_7;
 use corelog_protocol::access::Principal;
-use corelog_protocol::ids::{LaneId, TopicId};
+use corelog_protocol::ids::{LaneId, Offset, TopicId};
 
+use super::read_names::BOUND_MAX;
 use super::{Resource, State};
 use crate::command::{read_group, read_marks};
 use crate::config::TopicConfigs;
@@ -110,13 +111,18 @@ impl State {
         }
 
         writer.u32(self.topics.size() as u32);
-        self.topics.values().for_each(|topic| write_topic(&mut writer, topic));
+        self.topics
+            .values()
+            .for_each(|topic| write_topic(&mut writer, topic, Assignments::of(self)));
 
         writer.put(&self.purged);
+        self.write_read_names(&mut writer);
         if has_deleted {
             writer.u32(self.last_undelete);
             writer.u32(self.deleted.count() as u32);
-            self.deleted.iter().for_each(|deleted| write_deleted(&mut writer, deleted));
+            self.deleted
+                .iter()
+                .for_each(|deleted| write_deleted(&mut writer, deleted, Assignments::of(self)));
         }
         if has_groups {
             writer.u32(self.group_configs.size() as u32);
@@ -189,7 +195,7 @@ impl State {
 
         // Indexes and counts are not serialized, so rebuild them from the topics.
         state.partition_counts = vec![0; state.lanes.len()];
-        let topics = reader.list(read_topic)?;
+        let topics = reader.list(|reader| read_topic(reader, Assignments::of(&state)))?;
         let mut last = TopicId(0);
         for topic in topics {
             state.index_partitions(&topic, last)?;
@@ -206,6 +212,7 @@ impl State {
         }
 
         state.purged = reader.get()?;
+        state.decode_read_names(&mut reader)?;
         if parts & WITH_DELETED != 0 {
             state.read_deleted_topics(&mut reader)?;
         }
@@ -265,7 +272,7 @@ impl State {
     fn read_deleted_topics(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         self.last_undelete = reader.get_if(|generation| *generation < self.next_topic)?;
         let mut last = TopicId(0);
-        for deleted in reader.list(read_deleted)? {
+        for deleted in reader.list(|reader| read_deleted(reader, Assignments::of(self)))? {
             self.index_partitions(&deleted.topic, last)?;
             last = deleted.topic.id;
             self.deleted.insert(deleted);
@@ -312,36 +319,57 @@ impl State {
 
 fields!(PartitionRange { first, count });
 
-/// Ends with four zero bytes, which every release has written.
-impl Field for LaneAssignment {
-    fn write(&self, writer: &mut Writer) {
-        writer.put(&(self.lane, (self.epoch_base, 0u32)));
+/// How the lane assignments of a topic are encoded.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Assignments {
+    /// Each ends with four zero bytes.
+    Padded,
+    /// From cluster version 6 on. Without the padding, the largest state has space for the names that are being read.
+    Packed,
+}
+
+impl Assignments {
+    fn of(state: &State) -> Self {
+        if state.settings.version >= CLUSTER_VERSION_0_7 { Self::Packed } else { Self::Padded }
     }
 
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        match reader.get()? {
-            (lane, (epoch_base, 0u32)) => Ok(Self { lane, epoch_base }),
-            _ => Err(DecodeError),
+    fn write(self, writer: &mut Writer, all: &[LaneAssignment]) {
+        writer.u32(all.len() as u32);
+        for assignment in all {
+            writer.put(&(assignment.lane, assignment.epoch_base));
+            if self == Self::Padded {
+                writer.u32(0);
+            }
         }
+    }
+
+    fn read(self, reader: &mut Reader<'_>) -> Result<Vec<LaneAssignment>, DecodeError> {
+        reader.list(|reader| {
+            let (lane, epoch_base) = reader.get()?;
+            let is_valid = self == Self::Packed || reader.u32()? == 0;
+            is_valid.then_some(LaneAssignment { lane, epoch_base }).ok_or(DecodeError)
+        })
     }
 }
 
-fn write_topic(writer: &mut Writer, topic: &Topic) {
+fn write_topic(writer: &mut Writer, topic: &Topic, assignments: Assignments) {
     writer.u32(topic.id.0);
     writer.text(&topic.name);
     writer.put(&topic.configs);
     writer.put(&topic.ranges);
-    writer.put(&topic.assignments);
+    assignments.write(writer, &topic.assignments);
 
     let has_digest = topic.queues_digest != 0;
     let has_marks = !topic.queue_marks.is_empty();
     let was_undeleted = topic.generation != topic.id.0;
     let has_moved = !topic.other_lanes.is_empty();
+    let has_jump = topic.first_offset > Offset(0);
     writer.u8(u8::from(topic.has_ordered_queue)
         | u8::from(has_digest) << 1
         | u8::from(has_marks) << 2
         | u8::from(was_undeleted) << 3
-        | u8::from(has_moved) << 4);
+        | u8::from(has_moved) << 4
+        | u8::from(has_jump) << 5);
     if has_digest {
         writer.u32(topic.queues_digest);
     }
@@ -354,21 +382,24 @@ fn write_topic(writer: &mut Writer, topic: &Topic) {
     if has_moved {
         writer.put(&topic.other_lanes);
     }
+    if has_jump {
+        writer.put(&topic.first_offset);
+    }
 }
 
-fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
+fn read_topic(reader: &mut Reader<'_>, assignments: Assignments) -> Result<Topic, DecodeError> {
     let id = TopicId(reader.u32()?);
     let name: Box<str> = reader.text()?.into();
     let configs: TopicConfigs = reader.get()?;
     let ranges: Vec<PartitionRange> = reader.get()?;
-    let links: Vec<LaneAssignment> = reader.get()?;
+    let links = assignments.read(reader)?;
     let partitions = u32::try_from(links.len()).map_err(|_| DecodeError)?;
     let count = ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
     let settings = configs.settings(partitions);
     if !settings.is_valid() || !is_valid_name(&name) || count != u64::from(partitions) {
         return Err(DecodeError);
     }
-    let flags: u8 = reader.get_if(|flags| *flags < 32)?;
+    let flags: u8 = reader.get_if(|flags| *flags < 64)?;
     let queues_digest = if flags & 2 == 0 { 0 } else { reader.get_if(|digest| *digest != 0)? };
     let queue_marks = if flags & 4 == 0 { Vec::new() } else { read_marks(reader)? };
     let (generation, renames) = match flags & 8 {
@@ -380,6 +411,10 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
         _ => reader.get_if(|lanes: &Vec<(_, LaneId)>| {
             !lanes.is_empty() && lanes.is_sorted_by(|one, next| one < next)
         })?,
+    };
+    let first_offset = match flags & 32 {
+        0 => Offset(0),
+        _ => reader.get_if(|offset| (Offset(1)..=BOUND_MAX).contains(offset))?,
     };
     Ok(Topic {
         id,
@@ -394,20 +429,24 @@ fn read_topic(reader: &mut Reader<'_>) -> Result<Topic, DecodeError> {
         queue_marks,
         generation,
         renames,
+        first_offset,
     })
 }
 
-fn write_deleted(writer: &mut Writer, deleted: &DeletedTopic) {
-    write_topic(writer, &deleted.topic);
+fn write_deleted(writer: &mut Writer, deleted: &DeletedTopic, assignments: Assignments) {
+    write_topic(writer, &deleted.topic, assignments);
     writer.u64(deleted.version);
     writer.put(&(deleted.deleted_at, deleted.expires_at));
     writer.put(&deleted.holder);
     write_optional(writer, &deleted.creator);
 }
 
-fn read_deleted(reader: &mut Reader<'_>) -> Result<DeletedTopic, DecodeError> {
+fn read_deleted(
+    reader: &mut Reader<'_>,
+    assignments: Assignments,
+) -> Result<DeletedTopic, DecodeError> {
     let deleted = DeletedTopic {
-        topic: Arc::new(read_topic(reader)?),
+        topic: Arc::new(read_topic(reader, assignments)?),
         version: reader.u64()?,
         deleted_at: reader.get()?,
         expires_at: reader.get()?,

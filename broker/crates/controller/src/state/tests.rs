@@ -307,6 +307,7 @@ fn image_with_invalid_deleted_ranges_is_refused() {
 /// Every partition was added separately, with a deleted partition between each pair.
 #[test]
 fn image_of_the_largest_state_fits_into_one_entry() {
+    use corelog_protocol::ids::Offset;
     use corelog_protocol::message::{MOVES_MAX, MOVING_PARTITIONS_MAX};
 
     let mut state = booted(LANES_MAX as u32);
@@ -322,6 +323,7 @@ fn image_of_the_largest_state_fits_into_one_entry() {
             id: TopicId(at + 1),
             generation: at + 1,
             renames: 0,
+            first_offset: Offset(0),
             name: format!("{at:0width$}", width = TOPIC_NAME_BYTES_MAX).into(),
             settings: configs.settings(each),
             configs: configs.clone(),
@@ -336,10 +338,27 @@ fn image_of_the_largest_state_fits_into_one_entry() {
     }
     state.purged = (1..=PARTITIONS_MAX).map(|number| range(2 * number)).collect();
     (state.next_topic, state.next_partition) = (TOPICS_MAX as u32 + 1, 2 * PARTITIONS_MAX + 1);
-    let image = state.image();
-    assert!(State::from_image(&image).is_ok(), "it could be");
-    let bytes = image.len() + ACCESS_BYTES_MAX;
-    assert!(bytes < METADATA_BODY_BYTES_MAX * 49 / 50, "{bytes} bytes");
+    let assert_fits = |state: &State| {
+        let image = state.image();
+        assert!(State::from_image(&image).is_ok(), "it could be");
+        let bytes = image.len() + ACCESS_BYTES_MAX;
+        assert!(bytes < METADATA_BODY_BYTES_MAX * 49 / 50, "{bytes} bytes");
+    };
+    assert_fits(&state);
+
+    // Every topic has replaced one that was being read, and the table of read names is full.
+    state.settings.version = corelog_base::limits::CLUSTER_VERSION;
+    for mut topic in Vec::from_iter(state.topics.values().map(|topic| Topic::clone(topic))) {
+        for name in [topic.name.clone(), "earlier".into()] {
+            let id = topic.id;
+            state.topics.insert_mut(id, Arc::new(Topic { name, ..topic.clone() }));
+            state.note_reads(&[(id, Offset(0))], corelog_base::io::time::Wall(0));
+        }
+        topic.first_offset = Offset(1);
+        state.topics.insert_mut(topic.id, Arc::new(topic));
+    }
+    assert_eq!(state.read_names.size(), super::read_names::NAMES_MAX);
+    assert_fits(&state);
     let move_bytes = 32 * MOVES_MAX + 4 * MOVING_PARTITIONS_MAX;
     assert!(move_bytes < METADATA_BODY_BYTES_MAX / 100);
 }

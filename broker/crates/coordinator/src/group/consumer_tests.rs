@@ -87,7 +87,11 @@ impl Scene {
 
     fn commit(&mut self, member: MemberClaim, at: PartitionId, to: u64) -> Result<(), ErrorCode> {
         let offset = CommittedOffset { partition: at, offset: Offset(to), ..Default::default() };
-        let commit = OffsetCommit { member, changes: vec![OffsetChange::Set(offset)] };
+        let commit = OffsetCommit {
+            member,
+            changes: vec![OffsetChange::Set(offset)],
+            bounds: Default::default(),
+        };
         match self.ask_consumer(ConsumerRequest::Commit(commit))? {
             ConsumerReply::OffsetsChanged { refused } if refused.is_empty() => Ok(()),
             _ => Err(ErrorCode::LimitReached),

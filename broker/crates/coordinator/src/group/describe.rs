@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_controller::topic::PartitionRange;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
@@ -9,6 +10,7 @@ use corelog_protocol::message::{
     GroupState, GroupSummary, MISSING_TOPICS_MAX, SHARE_PROTOCOL_TYPE,
 };
 
+use super::budget::CHECK_UNITS;
 use super::handler::GroupHandler;
 use super::record::Ownership;
 use super::state::{Contact, Group, Rebalance};
@@ -21,7 +23,7 @@ pub const METADATA_BEHIND: GroupError = GroupError::new(
 );
 
 impl GroupHandler<'_> {
-    /// One page of the partitions that have a subscriber, an owner or an offset.
+    /// One page of the partitions that have a subscriber or an owner, or whose topic has an offset.
     pub fn offsets_page(&mut self, first: PartitionId) -> Result<GroupOffsetsReply, GroupError> {
         self.group.watch_coverage(self.cx);
         self.group.classic.decode_owners(self.cx.metadata);
@@ -131,7 +133,36 @@ impl Group {
             }
             None => (self.state(cx) == GroupState::Stuck).then_some(Problem::RebalanceStuck),
         };
-        stuck.into_iter().chain(self.setbacks.loss(cx.metadata).map(Problem::Loss))
+        let loss = self.setbacks.loss(cx.metadata).map(Problem::Loss);
+        stuck.into_iter().chain(loss).chain(self.skipped(cx.metadata).map(Problem::Skip))
+    }
+
+    /// The first partitions from `first` on of the visible topics in which the group has an offset. The group has to read
+    /// them all, even if it has no member now, and has not committed in some of them.
+    fn beside_offsets(&self, cx: &Context<'_>, first: PartitionId) -> BTreeSet<PartitionId> {
+        let mut found = BTreeSet::new();
+        let mut next = self.offsets.keys().next();
+        while let Some(&id) = next {
+            cx.budget.spend(CHECK_UNITS);
+            let topic = cx.metadata.topic_of(id).filter(|topic| cx.may_see_topic(&topic.name));
+            let ranges = topic.iter().flat_map(|topic| &topic.ranges);
+            let ids =
+                |range: &PartitionRange| range.first.max(first).0..range.first.0 + range.count;
+            found.extend(ranges.clone().flat_map(ids).take(PAGE + 1).map(PartitionId));
+            while found.len() > PAGE + 1 {
+                found.pop_last();
+            }
+
+            // One offset in each range of partitions is enough.
+            let range_end =
+                ranges.filter(|range| range.index_of(id).is_some()).find_map(PartitionRange::end);
+            next = self
+                .offsets
+                .range(PartitionId(range_end.unwrap_or(id.0.saturating_add(1)))..)
+                .map(|(id, _)| id)
+                .find(|later| **later > id);
+        }
+        found
     }
 
     fn partitions_from(
@@ -150,6 +181,7 @@ impl Group {
         let committed =
             self.offsets.range(first..).filter(|(id, _)| !is_hidden(**id)).take(PAGE + 1);
         let mut owners: BTreeMap<_, _> = committed.map(|(id, _)| (*id, "")).collect();
+        owners.extend(self.beside_offsets(cx, first).into_iter().map(|id| (id, "")));
         let subscribed = self.subscribed.starting_at(first).filter(|id| is_shown(*id));
         owners.extend(subscribed.take(PAGE + 1).map(|id| (id, "")));
 

@@ -40,11 +40,15 @@ impl GroupHandler<'_> {
             || !self.group.staged.is_empty();
         let idle_ms = self.group.idle_ms(self.cx);
         let has_passed = |period_ms| idle_ms > period_ms && self.cx.wall_trusted_ms >= period_ms;
-        if is_in_use || self.group.is_void() || !has_passed(self.cx.settings.offsets_retention_ms_min()) {
+        if is_in_use
+            || self.group.is_void()
+            || !has_passed(self.cx.settings.offsets_retention_ms_min())
+        {
             return;
         }
 
-        let mut partitions = self.group.offsets.keys().inspect(|_| self.cx.budget.spend(CHECK_UNITS));
+        let mut partitions =
+            self.group.offsets.keys().inspect(|_| self.cx.budget.spend(CHECK_UNITS));
         if partitions.all(|partition| has_passed(self.retention_ms(*partition))) {
             tracing::info!(group = &*self.group.name, idle_ms, "deleted an expired group");
             self.write(Record::Deleted);

@@ -13,6 +13,7 @@ use corelog_protocol::message::{CommittedOffset, GroupCommit};
 use super::assign::{Candidate, assign};
 use super::budget::{CHECK_UNITS, ITEM_UNITS};
 use super::coverage::Subscribed;
+use super::misses::with_skip_of;
 use super::range::{self, Subscriber};
 use super::record::{Beginning, Header, Ownership, Record};
 use super::room::NO_MEMORY;
@@ -196,7 +197,14 @@ impl GroupHandler<'_> {
             header.beginning = Beginning {
                 // Use the slowest broker's clock, so that every later record counts as new. Add 1 ms, so that records
                 // appended earlier in this same millisecond do not.
-                at: Wall(self.cx.now.wall.0.saturating_sub_unsigned(self.cx.clock_lead_ms).saturating_add(1)),
+                at: Wall(
+                    self.cx
+                        .now
+                        .wall
+                        .0
+                        .saturating_sub_unsigned(self.cx.clock_lead_ms)
+                        .saturating_add(1),
+                ),
                 first_new_partition: self.cx.metadata.next_partition(),
             };
         }
@@ -371,24 +379,14 @@ impl GroupHandler<'_> {
             new.offset = new.offset.next();
         }
         let old = self.group.offsets.get(&new.partition);
+        new = with_skip_of(new, old.map(AsRef::as_ref));
         let lost_before = old.map_or(0, |old| old.lost);
         new.lost = new.lost.max(lost_before);
         let is_newer = old.is_none_or(|old| old.offset <= new.offset && **old != new);
         if !is_newer {
             return;
         }
-        if new.lost > lost_before {
-            let records = new.lost - lost_before;
-            let named = topics::name_partition(self.cx.metadata, new.partition).unwrap_or_default();
-            tracing::warn!(
-                group = &*self.group.name,
-                topic = named.topic,
-                partition = named.index,
-                records,
-                "records were deleted before a group read them"
-            );
-            self.group.setbacks.on_records_lost(self.cx.now.monotonic, new.partition, records);
-        }
+        self.report_loss(new.partition, new.lost - lost_before);
         self.group.setbacks.on_committed(new.partition, new.offset);
         let (partition, offset) = (new.partition, new.offset);
         self.write(Record::Offset(Arc::new(new)));
@@ -404,7 +402,9 @@ impl GroupHandler<'_> {
         }
         self.admit_outsider(&offsets)?;
         self.group.setbacks = Setbacks::default();
-        offsets.into_iter().for_each(|offset| self.write(Record::Offset(Arc::new(offset))));
+        for offset in offsets {
+            self.write(Record::Offset(Arc::new(with_skip_of(offset, None))));
+        }
         Ok(())
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use corelog_api::kafka_group::classic::{MemberName, Membership};
 use corelog_api::kafka_group::{
-    ConsumerReply, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
+    CommitBounds, ConsumerReply, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
 };
 use corelog_api::refusal::SUBSCRIPTIONS_PENDING;
 use corelog_base::planted::{Bug, is_planted};
@@ -33,7 +33,7 @@ const PAGE_BYTES: usize = 256 << 10;
 
 impl GroupHandler<'_> {
     pub fn commit_kafka(&mut self, commit: OffsetCommit) -> Result<ConsumerReply, GroupError> {
-        let OffsetCommit { member, mut changes } = commit;
+        let OffsetCommit { member, mut changes, mut bounds } = commit;
         let is_outsider = member.epoch < 0 && !self.group.has_members();
         if !is_outsider {
             if self.group.is_void() {
@@ -56,12 +56,12 @@ impl GroupHandler<'_> {
         // record.
         let may_grow = self.may_store(changes.iter().filter_map(|change| match change {
             OffsetChange::Set(offset) => Some(offset),
-            OffsetChange::Remove(_) => None,
+            OffsetChange::Remove { .. } => None,
         }));
         let (accepted, refused): (Vec<_>, Vec<_>) =
             changes.into_iter().partition(|change| match change {
                 OffsetChange::Set(offset) => may_grow || self.fits(offset),
-                OffsetChange::Remove(_) => may_grow || !self.group.is_void(),
+                OffsetChange::Remove { .. } => may_grow || !self.group.is_void(),
             });
         if is_outsider && !accepted.is_empty() {
             self.mark_used();
@@ -70,17 +70,22 @@ impl GroupHandler<'_> {
         // replaced.
         for change in accepted {
             match change {
-                OffsetChange::Set(offset) => self.replace_offset(offset),
-                OffsetChange::Remove(partition) => self.remove_offset(partition),
+                OffsetChange::Set(offset) => self.replace_offset(offset, &bounds),
+                OffsetChange::Remove { partition, means_end } => {
+                    match self.reset_after_loss(partition, means_end, &mut bounds) {
+                        Some(offset) => self.replace_offset(offset, &bounds),
+                        None => self.remove_offset(partition),
+                    }
+                }
             }
         }
         let refused: BTreeSet<_> = refused.iter().map(OffsetChange::partition).collect();
         Ok(ConsumerReply::OffsetsChanged { refused: refused.into_iter().collect() })
     }
 
-    fn replace_offset(&mut self, mut new: CommittedOffset) {
+    fn replace_offset(&mut self, new: CommittedOffset, bounds: &CommitBounds) {
+        let new = self.with_misses(new, bounds);
         let old = self.group.offsets.get(&new.partition);
-        new.lost = old.map_or(0, |old| old.lost);
         if old.is_some_and(|old| new.offset < old.offset) {
             if is_planted(Bug::LowerKafkaCommitIgnored) {
                 return;
@@ -162,12 +167,37 @@ impl Group {
         Ok(match &fetch.partitions {
             Some(partitions) => {
                 let wanted = partitions.iter().filter(|partition| **partition >= fetch.first);
-                page_of(cx, wanted.filter_map(|partition| self.offsets.get(partition)), unstable)
+                let offset_of = |partition| {
+                    self.offsets
+                        .get(partition)
+                        .cloned()
+                        .or_else(|| self.start_of_new(cx, *partition))
+                };
+                page_of(cx, wanted.filter_map(offset_of), unstable)
             }
-            None => {
-                page_of(cx, self.offsets.range(fetch.first..).map(|(_, offset)| offset), unstable)
-            }
+            None => page_of(
+                cx,
+                self.offsets.range(fetch.first..).map(|(_, offset)| Arc::clone(offset)),
+                unstable,
+            ),
         })
+    }
+
+    /// The position in a partition that was added to its topic after the group began, or whose topic was recreated under
+    /// its consumers. Without one, a member would by default start at the end, and skip the records that were written
+    /// before it noticed the partition.
+    fn start_of_new(
+        &self,
+        cx: &Context<'_>,
+        partition: PartitionId,
+    ) -> Option<Arc<CommittedOffset>> {
+        let topic = cx.metadata.topic_of(partition)?;
+        let has_appeared =
+            topic.first_offset > Offset(0) || topic.ranges[0].index_of(partition).is_none();
+        let is_new = partition >= self.header.beginning.first_new_partition;
+        let start =
+            CommittedOffset { partition, offset: topic.first_offset, ..CommittedOffset::default() };
+        (has_appeared && is_new && self.has_members()).then(|| Arc::new(start))
     }
 
     pub fn check_consumer_commit(
@@ -192,9 +222,9 @@ impl Group {
     }
 }
 
-fn page_of<'a>(
+fn page_of(
     cx: &Context<'_>,
-    all: impl Iterator<Item = &'a Arc<CommittedOffset>>,
+    all: impl Iterator<Item = Arc<CommittedOffset>>,
     unstable: Vec<PartitionId>,
 ) -> ConsumerReply {
     // Include partitions that this broker does not know, because the shard that sent the request may have newer
@@ -207,7 +237,7 @@ fn page_of<'a>(
         && let Some(offset) = all.next()
     {
         bytes += size_of::<CommittedOffset>() + offset.text.len();
-        offsets.push(CommittedOffset::clone(offset));
+        offsets.push(Arc::unwrap_or_clone(offset));
     }
     ConsumerReply::Offsets { offsets, more: all.next().is_some(), unstable }
 }

@@ -16,7 +16,7 @@
 //! | Kafka's classic protocol, with client-side assignment | `classic` |
 //! | Kafka's share groups | `share` |
 //! | transactional offset commits | `staging` |
-//! | failing members and lost records | `setbacks` |
+//! | failing members and lost records | `setbacks`; `misses` for what Kafka consumers lose and skip |
 //! | accounts and their shares | `room` for memory, `backlog` for the journal |
 //! | removing dead groups | `expiry`, `prune` |
 //! | groups in a restore point | `restore` |
@@ -36,6 +36,7 @@ mod handler;
 mod heartbeat;
 mod kafka;
 mod kafka_offsets;
+mod misses;
 mod pattern;
 mod prune;
 mod range;
@@ -178,6 +179,8 @@ pub enum Problem {
     },
     Standstill(GroupStandstill),
     Loss(GroupLoss),
+    /// A Kafka consumer has jumped over records that are still retained.
+    Skip(GroupLoss),
 }
 
 /// The size of a coordinator's state.

@@ -10,7 +10,8 @@
 //!                      is_kafka u8, and if so: client id, host, assignor u8 (0 none, 1 uniform, 2 range)
 //! tag 4 MemberRemoved: id
 //! tag 5 Ownership:     member, partition u32, u8 (0 released, 1 assigned, 2 revoking)
-//! tag 6 Offset:        partition u32, offset u64, leader epoch u64, text, lost records u64
+//! tag 6 Offset:        partition u32, offset u64, leader epoch u64, text, lost records u64,
+//!                      and only if records were skipped (cluster version 6): their start u64 and end u64
 //! tag 7 OffsetRemoved: partition u32
 //! tag 8 Member of a cluster with a key: as tag 3, then the subject: u8 (0 nobody, 2 superuser, 3 user), and for a user
 //!                      its principal and its address
@@ -327,16 +328,25 @@ fn write_offset(out: &mut Writer, committed: &CommittedOffset) {
     out.u64(committed.leader_epoch.0);
     out.text(&committed.text);
     out.u64(committed.lost);
+    if committed.skipped_start < committed.skipped_end {
+        out.put(&(committed.skipped_start, committed.skipped_end));
+    }
 }
 
 fn read_offset(fields: &mut Reader<'_>) -> Result<Arc<CommittedOffset>, DecodeError> {
-    Ok(Arc::new(CommittedOffset {
+    let mut committed = CommittedOffset {
         partition: PartitionId(fields.u32()?),
         offset: Offset(fields.u64()?),
         leader_epoch: Epoch(fields.u64()?),
         text: fields.text()?.into(),
         lost: fields.u64()?,
-    }))
+        ..CommittedOffset::default()
+    };
+    if !fields.is_at_end() {
+        (committed.skipped_start, committed.skipped_end) =
+            fields.get_if(|(start, end): &(Offset, Offset)| start < end)?;
+    }
+    Ok(Arc::new(committed))
 }
 
 impl Record {

@@ -37,7 +37,7 @@ impl Coordinator {
             classic_bytes_max: 0,
             budget: WorkBudget::default(),
             wall_trusted_ms: 0,
-clock_lead_ms: 0,
+            clock_lead_ms: 0,
             connection: None,
             subject: &Subject::UNSECURED,
         };

@@ -15,6 +15,7 @@ use corelog_protocol::ids::{Offset, PartitionId, ProducerId};
 use corelog_protocol::message::{CommittedOffset, GroupCommit};
 
 use super::handler::{GroupHandler, STALE_EPOCH, UNKNOWN_MEMBER};
+use super::misses::with_skip_of;
 use super::record::Record;
 use super::room::{NO_MEMORY, Sender};
 use super::state::Group;
@@ -94,15 +95,14 @@ impl GroupHandler<'_> {
         for offset in
             staged.offsets.iter().filter(|offset| !self.cx.metadata.is_purged(offset.partition))
         {
-            // I11: a native offset never moves backward.
-            let goes_back = self
-                .group
-                .offsets
-                .get(&offset.partition)
-                .is_some_and(|old| offset.offset < old.offset);
-            if staged.is_kafka || !goes_back {
-                self.write(Record::Staged(producer, Arc::new(offset.clone())));
-            }
+            let old = self.group.offsets.get(&offset.partition).map(AsRef::as_ref);
+            let new = match old {
+                _ if staged.is_kafka => self.with_misses(offset.clone(), &staged.bounds),
+                // I11: a native offset never moves backward.
+                Some(old) if offset.offset < old.offset => continue,
+                _ => with_skip_of(offset.clone(), old),
+            };
+            self.write(Record::Staged(producer, Arc::new(new)));
         }
         Ok(())
     }

@@ -55,6 +55,8 @@ pub struct Group {
     pub offsets: BTreeMap<PartitionId, Arc<CommittedOffset>>,
     /// Estimated heap usage of `offsets` in bytes.
     pub offsets_bytes: usize,
+    /// The partitions whose offset has a range of skipped records.
+    pub skipping: BTreeSet<PartitionId>,
     /// The offsets of unfinished transactions.
     pub staged: BTreeMap<(PartitionId, ProducerId), Arc<CommittedOffset>>,
     /// The topics on which a share group may have queues.
@@ -185,6 +187,7 @@ impl Group {
             classic: Classic::default(),
             offsets: BTreeMap::new(),
             offsets_bytes: 0,
+            skipping: BTreeSet::new(),
             staged: BTreeMap::new(),
             share_topics: BTreeSet::new(),
             rebalance: Rebalance::Due,
@@ -294,6 +297,10 @@ impl Group {
             Record::Offset(committed) => {
                 self.offsets_bytes += offset_bytes(committed);
                 self.left_topics.on_committed(committed.partition);
+                match committed.skipped_start < committed.skipped_end {
+                    true => self.skipping.insert(committed.partition),
+                    false => self.skipping.remove(&committed.partition),
+                };
                 let old = self.offsets.insert(committed.partition, Arc::clone(committed));
                 self.offsets_bytes -= old.as_deref().map_or(0, offset_bytes);
             }
@@ -309,6 +316,7 @@ impl Group {
             Record::ShareTopic { topic, is_used: true } => _ = self.share_topics.insert(*topic),
             Record::ShareTopic { topic, is_used: false } => _ = self.share_topics.remove(topic),
             Record::OffsetRemoved(partition) => {
+                self.skipping.remove(partition);
                 self.offsets_bytes -=
                     self.offsets.remove(partition).as_deref().map_or(0, offset_bytes);
             }

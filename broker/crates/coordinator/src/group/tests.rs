@@ -73,7 +73,7 @@ impl Scene {
             classic_bytes_max: 4 << 20,
             budget: WorkBudget::default(),
             wall_trusted_ms: u64::MAX,
-clock_lead_ms: 0,
+            clock_lead_ms: 0,
             connection: None,
             subject: &self.subject,
         };

@@ -22,6 +22,7 @@ use corelog_protocol::message::{
 };
 
 use super::classic_groups;
+use super::commit_check::CommitCheck;
 use super::coordinator::{
     WRONG_REPLY, ask_after_subscriptions, ask_coordinator, confirmed_live_view, coordinator_error,
     is_group_name,
@@ -96,7 +97,15 @@ pub(super) async fn offset_commit(
             changes.extend(change);
         }
     }
-    let errors = commit_pages(broker, &request.group_id, &member, changes).await;
+
+    let offsets = changes.iter().map(|change| match change {
+        OffsetChange::Set(new) => (new.partition, new.offset),
+        OffsetChange::Remove { partition, .. } => (*partition, Offset(0)),
+    });
+    let mut check = CommitCheck::of(broker, &request.group_id, member.epoch >= 0, offsets).await;
+    changes.retain(|change| !check.errors.contains_key(&change.partition()));
+    let mut errors = commit_pages(broker, &request.group_id, &member, changes, &check).await;
+    errors.append(&mut check.errors);
 
     let mut outcomes = outcomes.into_iter();
     let mut topics = Vec::new();
@@ -148,14 +157,15 @@ pub(super) fn offset_change(
     }
     // Kafka stores a negative offset as is, and its clients interpret it as "no offset".
     let Ok(offset) = u64::try_from(wanted.committed_offset) else {
-        return Ok(OffsetChange::Remove(partition));
+        let means_end = wanted.committed_offset == NO_OFFSET;
+        return Ok(OffsetChange::Remove { partition, means_end });
     };
     Ok(OffsetChange::Set(CommittedOffset {
         partition,
         offset: Offset(offset),
         leader_epoch: Epoch(u64::try_from(wanted.committed_leader_epoch).unwrap_or(0)),
         text: text.to_owned(),
-        lost: 0,
+        ..CommittedOffset::default()
     }))
 }
 
@@ -165,6 +175,7 @@ async fn commit_pages(
     group: &str,
     member: &MemberClaim,
     changes: Vec<OffsetChange>,
+    check: &CommitCheck,
 ) -> BTreeMap<PartitionId, KafkaError> {
     let mut errors = BTreeMap::new();
     let mut failure = (!is_group_name(group)).then_some(KafkaError::INVALID_GROUP_ID);
@@ -173,7 +184,9 @@ async fn commit_pages(
         let changes: Vec<_> = rest.by_ref().take(GROUP_PAGE_MAX).collect();
         let partitions: Vec<_> = changes.iter().map(OffsetChange::partition).collect();
         if failure.is_none() {
-            let commit = ConsumerRequest::Commit(OffsetCommit { member: member.clone(), changes });
+            let bounds = check.bounds_of(partitions.iter().copied());
+            let commit =
+                ConsumerRequest::Commit(OffsetCommit { member: member.clone(), changes, bounds });
             match ask_coordinator(broker, group, commit).await {
                 Ok(ConsumerReply::OffsetsChanged { refused }) => {
                     let too_large = KafkaError::INVALID_COMMIT_OFFSET_SIZE;

@@ -103,6 +103,7 @@ async fn fetch_changes(
     if is_long_poll {
         session.borrow().make_all_due();
     }
+    session.borrow().make_all_due_periodically(broker.now().monotonic);
     report_returned();
 
     let mut response = read_due(broker, session, request, is_long_poll.then_some(deadline)).await?;

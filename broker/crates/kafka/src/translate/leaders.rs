@@ -3,6 +3,11 @@
 //! Some Kafka requests involve partitions on other brokers. Others come from clients that do not follow a coordinator
 //! when it moves.
 
+use std::collections::BTreeMap;
+use corelog_base::limits::{CLUSTER_VERSION_0_7, PARTITIONS_PER_REQUEST_MAX};
+use corelog_controller::view::View;
+use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
 use corelog_api::{AdminRequest, LeaderRequest, Refusal, Reply, Request};
 use corelog_base::io::time::Nanos;
 use corelog_protocol::ErrorCode;
@@ -45,17 +50,47 @@ pub(super) async fn call_leaders(
     requests: &[LeaderRequest],
 ) -> Vec<Result<Reply, Refusal>> {
     broker.reserve(requests.len() * CALL_BYTES).await;
-    let request_at = |at: usize| {
-        let (view, request) = (broker.view(), &requests[at]);
-        let partition = request.partition();
-        let assignment =
-            view.state().topic_of(partition).and_then(|topic| topic.assignment(partition));
-        match assignment.and_then(|assignment| view.lane(assignment.lane)?.leader_id()) {
-            Some(leader) if leader != view.me() => AdminRequest::Relay(request.clone()).into(),
-            _ => request.to_request(),
-        }
-    };
+    let request_at = |at: usize| for_leader(&broker.view(), &requests[at]);
     call_with_retries(broker, requests.len(), request_at, is_safe_to_repeat).await
+}
+
+fn for_leader(view: &View, request: &LeaderRequest) -> Request {
+    match lane_of(view, request.partition()).and_then(|lane| view.lane(lane)?.leader_id()) {
+        Some(leader) if leader != view.me() => AdminRequest::Relay(request.clone()).into(),
+        _ => request.to_request(),
+    }
+}
+
+fn lane_of(view: &View, partition: PartitionId) -> Option<LaneId> {
+    Some(view.state().topic_of(partition)?.assignment(partition)?.lane)
+}
+
+/// Asks the leaders of these partitions once, with one request for each lane. Leaves out the partitions whose leader did
+/// not answer. Returns `None` if the cluster version is too old for such requests.
+pub(super) async fn ask_bounds(
+    broker: &Broker,
+    partitions: impl Iterator<Item = PartitionId>,
+    search: Option<OffsetSearch>,
+) -> Option<BTreeMap<PartitionId, OffsetsAnswer>> {
+    let view = broker.view();
+    if view.state().settings().version < CLUSTER_VERSION_0_7 {
+        return None;
+    }
+    let mut by_lane: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for partition in partitions {
+        let query = OffsetsQuery { search, ..OffsetsQuery::bounds(partition) };
+        by_lane.entry(lane_of(&view, partition)).or_default().push(query);
+    }
+    let count: usize = by_lane.values().map(Vec::len).sum();
+    broker.reserve(by_lane.len() * CALL_BYTES + count * size_of::<OffsetsAnswer>()).await;
+
+    let chunks = by_lane.values().flat_map(|queries| queries.chunks(PARTITIONS_PER_REQUEST_MAX));
+    let requests = chunks.map(|chunk| for_leader(&view, &LeaderRequest::Offsets(chunk.to_vec())));
+    let answers = broker.call_all(requests).await.into_iter().flat_map(|result| match result {
+        Ok(Reply::Offsets(answers)) => answers,
+        _ => Vec::new(),
+    });
+    Some(answers.filter(|it| it.error.is_none()).map(|it| (it.partition, it)).collect())
 }
 
 /// Whether a request that failed with this code may be resent. That is the case only if the request definitely had no

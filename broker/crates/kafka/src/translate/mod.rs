@@ -10,6 +10,7 @@ mod api_versions;
 mod assignments;
 mod changes;
 mod classic_groups;
+mod commit_check;
 mod consumer_groups;
 mod coordinator;
 mod delete_records;

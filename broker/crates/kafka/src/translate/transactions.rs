@@ -21,6 +21,7 @@ use corelog_protocol::message::{
     CommittedOffset, GROUP_PAGE_MAX, GROUPS_TOPIC, TransactionChanged, TransactionReply, group_home,
 };
 
+use super::commit_check::CommitCheck;
 use super::coordinator::{
     WRONG_REPLY, confirmed_live_view, coordinator_error, is_group_name, view_with_homes,
 };
@@ -194,9 +195,18 @@ pub(super) async fn commit_offsets(
         broker.require_group(Operation::Read, &request.group_id)?;
         let resolved =
             resolve(&*view_that(broker, |view| resolve(view).iter().all(Result::is_ok)).await?);
-        let offsets: Vec<_> = resolved.iter().flatten().flatten().cloned().collect();
-        let result = stage_offsets(broker, &request, &offsets).await;
-        Ok(resolved.into_iter().map(|own| own.and(result).err().unwrap_or_default()).collect())
+        let mut offsets: Vec<_> = resolved.iter().flatten().flatten().cloned().collect();
+        let positions = offsets.iter().map(|new| (new.partition, new.offset));
+        let check =
+            CommitCheck::of(broker, &request.group_id, request.generation_id >= 0, positions).await;
+        offsets.retain(|new| !check.errors.contains_key(&new.partition));
+
+        let result = stage_offsets(broker, &request, &offsets, &check).await;
+        let error_of = |own: Result<Option<CommittedOffset>, KafkaError>| match own {
+            Ok(Some(new)) if let Some(error) = check.errors.get(&new.partition) => *error,
+            own => own.and(result).err().unwrap_or_default(),
+        };
+        Ok(resolved.into_iter().map(error_of).collect())
     };
 
     let errors: Result<Vec<KafkaError>, KafkaError> = stage.await;
@@ -218,6 +228,7 @@ async fn stage_offsets(
     broker: &Broker,
     request: &TxnOffsetCommitRequest,
     offsets: &[CommittedOffset],
+    check: &CommitCheck,
 ) -> Result<(), KafkaError> {
     if !is_group_name(&request.group_id) {
         return Err(KafkaError::INVALID_GROUP_ID);
@@ -248,6 +259,7 @@ async fn stage_offsets(
                 member: member.clone(),
                 is_kafka: true,
                 offsets: page.into(),
+                bounds: check.bounds_of(page.iter().map(|new| new.partition)),
             }),
         };
         broker.call(TransactionRequest::Write(write)).await.map_err(|refusal| {

@@ -87,6 +87,8 @@ pub struct Partition {
     has_moved_away: bool,
     /// Whether the batches hold the state of groups or queues, and may therefore use the disk reserve.
     pub holds_state: bool,
+    /// The offsets below this one are an offset jump. The metadata determines it, so it is the same on all replicas.
+    pub first_offset: Offset,
     pub log_start: Offset,
     /// Log start in the latest log start entry, which may not be committed yet.
     pub log_start_announced: Offset,
@@ -119,6 +121,7 @@ impl Partition {
             deleted: false,
             has_moved_away: false,
             holds_state: id == id.queue_state(),
+            first_offset: Offset(0),
             log_start: Offset(0),
             log_start_announced: Offset(0),
             kept_from: None,
@@ -133,6 +136,14 @@ impl Partition {
             cached: VecDeque::new(),
             active: ActivePart::default(),
             expiry: Expiry::default(),
+        }
+    }
+
+    /// Raises all bounds to the partition's first offset.
+    pub fn start_at(&mut self, first: Offset) {
+        let Self { first_offset, log_start, log_start_announced, next_offset, high_watermark, .. } = self;
+        for bound in [first_offset, log_start, log_start_announced, next_offset, high_watermark] {
+            *bound = first.max(*bound);
         }
     }
 
@@ -206,7 +217,7 @@ impl Partition {
     /// can be undone (`tier/trims.rs`).
     pub fn restorable_start(&self) -> Offset {
         let kept_from = self.kept_from.filter(|_| !self.holds_state);
-        kept_from.map_or(self.log_start, |start| start.min(self.log_start))
+        kept_from.map_or(self.log_start, |start| start.max(self.first_offset).min(self.log_start))
     }
 
     /// Called on a follower when its leader has stopped keeping the records below this offset.

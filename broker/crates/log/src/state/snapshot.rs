@@ -69,6 +69,7 @@ impl LaneSnapshot {
             partition.log_start = Offset(state.log_start);
             partition.log_start_announced = Offset(state.log_start);
             partition.next_offset = Offset(state.next_offset);
+            partition.start_at(partition.first_offset);
             partition.deleted |= state.deleted == 1;
         }
         producers.load(&self.image.producers);

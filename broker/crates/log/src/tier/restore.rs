@@ -89,7 +89,7 @@ pub struct LaneRestore {
     random: Random,
 }
 
-/// How far a partition had come at a restore point. All counts start at offset 0, and leave out offset jumps.
+/// How far a partition had come at a restore point. All counts start at its first offset, and leave out offset jumps.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordCounts {
     pub written: u64,
@@ -99,18 +99,20 @@ pub struct RecordCounts {
     pub dropped: u64,
 }
 
-/// Reads the record counts of a lane's partitions from a restore point.
+/// Reads the record counts of a lane's partitions from a restore point. They are right for the partitions that begin at
+/// `first_offset`.
 ///
 /// # Errors
 /// If the lane's state is missing or damaged, or the bucket fails.
 pub async fn load_record_counts(
     bucket: &Bucket,
     point: &LanePoint,
+    first_offset: Offset,
 ) -> Result<Vec<(PartitionId, RecordCounts)>, BucketError> {
     let CheckpointImage { partitions, housekeeping, .. } = load_state(bucket, point).await?;
     let counts_of = |image: &PartitionImage| {
         let id = PartitionId(image.partition);
-        let below = |end| housekeeping.jumps.of(id).count(Offset(0)..end);
+        let below = |end| housekeeping.jumps.of(id).count(first_offset..end);
         let counts = RecordCounts {
             written: below(Offset(image.next_offset)),
             removed: below(Offset(image.log_start)),

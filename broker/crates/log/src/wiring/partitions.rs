@@ -21,6 +21,11 @@ impl Log {
         }
     }
 
+    /// Makes a partition begin with an offset jump up to `first`. May be called at any time, even during recovery.
+    pub fn set_first_offset(&mut self, partition: PartitionId, first: Offset) {
+        self.partitions.ensure(partition).start_at(first);
+    }
+
     /// Lets a partition's batches use the disk reserve, because they hold consumer group state. This call is not needed
     /// for a queue's state partition.
     pub fn set_holds_state(&mut self, partition: PartitionId) {
@@ -58,9 +63,10 @@ impl Log {
         (!partition.deleted).then(|| (at, partition.bounds()))
     }
 
-    /// The offsets that restores and recoveries have skipped in a partition.
+    /// The offsets that a partition has skipped at its creation, and in restores and recoveries.
     pub fn jumps(&self, partition: PartitionId) -> Jumps {
-        self.tail.housekeeping.jumps.of(partition)
+        let first = self.partitions.get(partition).map(|partition| Offset(0)..partition.first_offset);
+        first.into_iter().chain(self.tail.housekeeping.jumps.of(partition).iter()).collect()
     }
 
     /// Lists offset jumps whose empty batches the caller has appended. Returns false if the log has no space yet.

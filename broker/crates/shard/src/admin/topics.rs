@@ -69,6 +69,11 @@ const NAME_TAKEN: Refusal = Refusal::new(
     ErrorCode::TopicExists,
     "a live topic has this name: undelete under another name, with `--as`",
 );
+const NAME_READ: Refusal = Refusal::new(
+    ErrorCode::GroupNotEmpty,
+    "Kafka consumers have read another topic under this name, and would skip records of this one: stop them and \
+     run `corelog topic undelete`, or undelete under another name, with `--as`",
+);
 
 const TOPIC_PENDING: Refusal =
     Refusal { message: "the internal topic is being created", ..NOT_LEADER };
@@ -365,6 +370,10 @@ pub(crate) fn undeletion(cx: &Cx<'_>, undelete: TopicUndelete) -> Result<Change,
     }
     if cx.view.topic(&undelete.name).is_some() {
         return Err(NAME_TAKEN);
+    }
+    let foreign_bound = cx.view.state().foreign_position_bound(&undelete.name, undelete.id);
+    if foreign_bound > deleted.topic.first_offset && !undelete.force {
+        return Err(NAME_READ);
     }
     Ok(Change::TopicUndelete { topic: undelete.id, name: undelete.name.into() })
 }

@@ -49,7 +49,10 @@ impl Purges {
         let is_clock_trusted = cx.fitness.is_clock_confirmed
             && self.wall.trusted_ms(cx.now) >= cx.config.log.delete_grace_ms;
         let wall = is_clock_trusted.then_some(cx.now.wall);
-        self.purger.next_command(state, usage, broker, cx.now.monotonic, wall)
+        let purge = self.purger.next_command(state, usage, broker, cx.now.monotonic, wall);
+        purge.or_else(|| {
+            state.read_names_expiry(cx.now.wall).filter(|_| cx.fitness.is_clock_confirmed)
+        })
     }
 
     /// Logs committed purges. Early ones also go to the audit log and the health check.

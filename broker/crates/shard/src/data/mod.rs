@@ -8,6 +8,7 @@ pub mod delete_records;
 mod fence;
 pub mod fetch;
 mod forwarded;
+pub mod kafka_readers;
 pub mod offsets;
 pub mod produce;
 mod sequences;

@@ -20,6 +20,7 @@ use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
 
 use super::backlog_search::{self, BacklogSearch, EXACT_OFFSETS_MAX};
+use super::kafka_readers::KafkaReaders;
 use super::timestamp_search::{CostlyBatch, READ_BYTES, SearchStep, TimestampSearch};
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner};
@@ -213,6 +214,7 @@ pub(crate) struct OffsetsHandler<'a> {
     pub lanes: &'a mut Lanes,
     pub partitions: &'a Partitions,
     pub offsets: &'a mut OffsetsJobs,
+    pub kafka_readers: &'a mut KafkaReaders,
 }
 
 impl OffsetsHandler<'_> {
@@ -266,7 +268,7 @@ impl OffsetsHandler<'_> {
             let found = lane.and_then(|lane| match begun {
                 Some(_) if has_moved => Err(ErrorCode::NotLeader),
                 Some(searching) => Ok((searching, lane)),
-                None => Ok((Searching::new(lane, query)?, lane)),
+                None => Ok((Searching::new(lane, query, self.kafka_readers)?, lane)),
             });
             let (searching, lane) = match found {
                 Ok(found) => found,
@@ -281,6 +283,9 @@ impl OffsetsHandler<'_> {
                 // offset, which reflects that deletion.
                 if let Some(bounds) = lane.log().partition(query.partition) {
                     answer.log_start = bounds.log_start.min(answer.committed_end);
+                }
+                if query.search.is_none() && answer.jumps.count(Offset(0)..answer.log_start) > 0 {
+                    self.kafka_readers.on_bounds(query.partition, job.loan.account());
                 }
                 job.answers.push(answer);
                 continue;
@@ -356,12 +361,17 @@ fn readable_lane<'a>(
 }
 
 impl Searching {
-    fn new(lane: &Lane, query: OffsetsQuery) -> Result<Self, ErrorCode> {
+    fn new(
+        lane: &Lane,
+        query: OffsetsQuery,
+        kafka_readers: &KafkaReaders,
+    ) -> Result<Self, ErrorCode> {
         let OffsetsQuery { partition, search, search_start: start } = query;
         let bounds = lane.log().partition(partition).ok_or(ErrorCode::UnknownPartition)?;
         let offset_at = match search {
             Some(OffsetSearch::LogEnd) => Some(bounds.next_offset),
             Some(OffsetSearch::LocalStart) => lane.log().disk_start(partition),
+            Some(OffsetSearch::ReaderStart(reader)) => kafka_readers.start_of(partition, reader),
             _ => None,
         };
         let mut answer = OffsetsAnswer {
@@ -381,7 +391,10 @@ impl Searching {
             Search::Timestamp(TimestampSearch::new(filter))
         };
         let search = match search {
-            None | Some(OffsetSearch::LogEnd | OffsetSearch::LocalStart) => Search::Done,
+            None
+            | Some(
+                OffsetSearch::LogEnd | OffsetSearch::LocalStart | OffsetSearch::ReaderStart(_),
+            ) => Search::Done,
             Some(OffsetSearch::AppendTime(time)) => Search::AppendTime { start, time },
             Some(OffsetSearch::Timestamp(time)) if is_planted(Bug::LookupByAppendTime) => {
                 Search::AppendTime { start, time }

@@ -350,9 +350,7 @@ impl CoordinatorsHandler<'_> {
         if is_tick {
             self.coordinators.wall.observe(cx.now);
             if cx.fitness.is_peer_far_behind {
-                self.coordinators
-                    .wall
-                    .on_peer_behind(cx.now);
+                self.coordinators.wall.on_peer_behind(cx.now);
             }
             self.coordinators.tick_at = now + IDLE_TICK;
         }
@@ -400,7 +398,8 @@ impl CoordinatorsHandler<'_> {
     ) {
         self.follow_leadership(cx, partition);
         let is_wall_trusted = cx.fitness.is_clock_confirmed
-            && self.coordinators.wall.trusted_ms(cx.now) >= cx.config.groups.transactional_id_retention_ms;
+            && self.coordinators.wall.trusted_ms(cx.now)
+                >= cx.config.groups.transactional_id_retention_ms;
         let Some(hosted) = self.coordinators.by_id.get_mut(&partition) else {
             return;
         };

@@ -50,6 +50,16 @@ pub struct Partition {
     compact_at: usize,
     /// True if the partition has watches and has not been listed as touched yet.
     is_watched: bool,
+    pub kafka_reads: ReadTimes,
+}
+
+/// The timers with which `data/kafka_readers.rs` observes the Kafka fetches of a partition.
+#[derive(Debug, Default)]
+pub struct ReadTimes {
+    /// When a fetch next checks that the metadata lists the topic as being read. `None` before the first fetch.
+    pub check_at: Option<Monotonic>,
+    /// Until then, the fetches have only just begun on this shard.
+    pub new_until: Monotonic,
 }
 
 impl Partition {
@@ -203,6 +213,7 @@ impl Partitions {
             waiters: Vec::new(),
             compact_at: WAITERS_MIN,
             is_watched: false,
+            kafka_reads: ReadTimes::default(),
         };
         let slot = match self.free.pop() {
             Some(slot) => {
@@ -303,6 +314,7 @@ pub(crate) fn open_in_log(log: &mut Log, metadata: &State, partition: PartitionI
     let is_sealed = metadata.moves().started_for(partition).is_some_and(|it| it.is_sealed());
     let unlimited = Retention { age_ms: None, bytes: None };
     log.open_partition(partition, if is_sealed { unlimited } else { retention });
+    log.set_first_offset(partition, topic.first_offset);
     if is_state_topic(&topic.name) {
         log.set_holds_state(partition);
     }

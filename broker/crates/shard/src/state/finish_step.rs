@@ -272,6 +272,9 @@ impl ShardState {
             self.merge_parts(cx);
             self.fetches.end_turn(cx, turn);
         }
+        while let Some(report) = self.fetches.kafka_readers.take_report(cx) {
+            self.propose_change(cx, report);
+        }
     }
 
     #[inline(never)]

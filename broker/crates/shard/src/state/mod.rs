@@ -200,6 +200,7 @@ impl ShardState {
             lanes: &mut self.lanes,
             partitions: &self.partitions,
             offsets: &mut self.offsets,
+            kafka_readers: &mut self.fetches.kafka_readers,
         }
     }
 

@@ -88,7 +88,9 @@ impl Churn {
                 (self.topic, self.step) = (None, ChurnStep::Create);
                 return cx.plan_work(client, 1);
             }
-            ChurnStep::Undelete(id) => asked = Some(AdminRequest::call(TopicUndelete { id, name })),
+            ChurnStep::Undelete(id) => {
+                asked = Some(AdminRequest::call(TopicUndelete { id, name, force: false }))
+            }
             ChurnStep::Purge(id) => asked = Some(AdminRequest::call(TopicPurge { ids: vec![id] })),
             ChurnStep::Delete { purge, .. } => {
                 cx.checks_mut().history.on_deleting(topic);

@@ -71,7 +71,7 @@ impl Scene {
             classic_bytes_max: 4 << 20,
             budget: Default::default(),
             wall_trusted_ms: u64::MAX,
-clock_lead_ms: 0,
+            clock_lead_ms: 0,
             connection: None,
             subject: &Subject::UNSECURED,
         };
@@ -145,9 +145,11 @@ clock_lead_ms: 0,
 
     fn commit(&mut self, id: &str, generation: i32) -> Result<(), ClassicError> {
         let member = MemberClaim { id: id.into(), instance: None, epoch: generation };
-        match self
-            .as_consumer(ConsumerRequest::Commit(OffsetCommit { member, changes: Vec::new() }))
-        {
+        match self.as_consumer(ConsumerRequest::Commit(OffsetCommit {
+            member,
+            changes: Vec::new(),
+            bounds: Default::default(),
+        })) {
             Ok(ConsumerReply::OffsetsChanged { .. }) => Ok(()),
             Ok(ConsumerReply::CommitRefused(error)) => Err(error),
             other => panic!("{other:?}"),
@@ -380,7 +382,11 @@ fn fatal_answer_to_a_member_waits_for_a_new_record() {
     let mut scene = Scene::stable(&[new_static("a", "i")]);
     let before = scene.log.len();
     let member = MemberClaim { id: "a2".into(), instance: Some("i".into()), epoch: 1 };
-    let commit = ConsumerRequest::Commit(OffsetCommit { member, changes: Vec::new() });
+    let commit = ConsumerRequest::Commit(OffsetCommit {
+        member,
+        changes: Vec::new(),
+        bounds: Default::default(),
+    });
     assert_eq!(scene.as_consumer(commit), Ok(ConsumerReply::CommitRefused(FencedInstance)));
     assert_eq!(scene.log.len(), before + 1);
 
@@ -390,8 +396,11 @@ fn fatal_answer_to_a_member_waits_for_a_new_record() {
     let refused = scene.as_consumer(ConsumerRequest::Heartbeat(heartbeat));
     assert_eq!((refused, scene.log.len()), (Err(ErrorCode::UnknownMember), 0));
     let member = MemberClaim { id: "a".into(), instance: None, epoch: 1 };
-    let refused =
-        scene.as_consumer(ConsumerRequest::Commit(OffsetCommit { member, changes: Vec::new() }));
+    let refused = scene.as_consumer(ConsumerRequest::Commit(OffsetCommit {
+        member,
+        changes: Vec::new(),
+        bounds: Default::default(),
+    }));
     assert_eq!((refused, scene.log.len()), (Err(ErrorCode::UnknownGroup), 1));
     assert_eq!(scene.successor(&scene.log).coordinator.usage().groups, 0);
 }

@@ -35,6 +35,7 @@ use corelog_protocol::ErrorCode;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{Fetch, FetchPartition, FetchedPartition};
 
+use super::kafka_readers::KafkaReaders;
 use crate::lanes::Lanes;
 use crate::lanes::lane::{Lane, ReadOwner, ReadRole};
 use crate::lanes::partitions::{Partitions, Waiter};
@@ -120,6 +121,7 @@ pub(crate) struct Fetches {
     permits: Permits<FETCHES_MAX>,
     /// Long polls by deadline.
     deadlines: BTreeSet<(Monotonic, JobId)>,
+    pub kafka_readers: KafkaReaders,
 }
 
 impl FetchJob {
@@ -285,9 +287,12 @@ impl FetchHandler<'_> {
             job.fetch.partitions[job.found.len()] = *wanted;
         }
 
-        if job.has_closer_follower(cx, &self.lanes[lane], wanted.partition)
-            && (bounds.log_start..=bounds.high_watermark).contains(&wanted.offset)
-        {
+        let is_in_range = (bounds.log_start..=bounds.high_watermark).contains(&wanted.offset);
+        if is_in_range && job.dialect != FetchDialect::Native {
+            let times = &mut local.kafka_reads;
+            self.fetches.kafka_readers.on_fetch(cx, job.loan.account(), wanted, times, bounds);
+        }
+        if is_in_range && job.has_closer_follower(cx, &self.lanes[lane], wanted.partition) {
             return Some(ReadPlan::Redirect(bounds));
         }
 

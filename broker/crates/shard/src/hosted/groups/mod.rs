@@ -24,7 +24,9 @@ use corelog_coordinator::group::{
 use corelog_health::report::Fault;
 use corelog_log::{Read, ReadId};
 use corelog_protocol::ids::{Offset, PartitionId};
-use corelog_protocol::message::{GROUPS_TOPIC, GroupRequest, GroupSummary, TRANSACTIONS_TOPIC};
+use corelog_protocol::message::{
+    GROUPS_TOPIC, GroupLoss, GroupRequest, GroupSummary, TRANSACTIONS_TOPIC,
+};
 
 use super::connection_of;
 use super::host::{Leadership, Serving};
@@ -256,7 +258,11 @@ impl Groups {
             classic_bytes_max: (cx.config.memory_bytes / 8)
                 .clamp(CLASSIC_BYTES_MIN, CLASSIC_BYTES_MAX),
             budget: self.budget.clone(),
-            wall_trusted_ms: if cx.fitness.is_clock_confirmed { self.wall.trusted_ms(cx.now) } else { 0 },
+            wall_trusted_ms: if cx.fitness.is_clock_confirmed {
+                self.wall.trusted_ms(cx.now)
+            } else {
+                0
+            },
             clock_lead_ms: cx.fitness.clock_lead_ms,
             connection: None,
             subject: &Subject::Unauthenticated,
@@ -278,6 +284,9 @@ fn fault_of(name: Box<str>, problem: Problem) -> Fault {
             removals: at.removals,
             reason: at.reason.into(),
         },
+        Problem::Skip(GroupLoss { topic, index, records }) => {
+            Fault::GroupSkippedRecords { name, topic: topic.into(), index, records }
+        }
         Problem::Loss(loss) => Fault::GroupLostRecords {
             name,
             topic: loss.topic.into(),

@@ -17,6 +17,7 @@ use corelog_protocol::message::{
     GroupOffsets, GroupOffsetsReply, Subscription, TopicDescribe, group_home,
 };
 use corelog_sim::cluster::{Cluster, number};
+use corelog_sim::scene::{batch, kafka_produce};
 
 use super::world::{Client, World};
 
@@ -24,8 +25,8 @@ const MOMENT: Nanos = Nanos::from_millis(100);
 const SECONDS: Nanos = Nanos::from_secs(3);
 const NONE: KafkaError = KafkaError::NONE;
 
-/// A broker with two shards, so that some requests are forwarded. It has the topic "t", and the group coordinator
-/// partitions.
+/// A broker with two shards, so that some requests are forwarded. It has the topic "t" with 100 records in each
+/// partition, and the group coordinator partitions.
 struct Scene {
     world: World,
     client: Client,
@@ -35,7 +36,9 @@ impl Scene {
     fn new(partitions: u32) -> Self {
         let mut world = World::new(2);
         let admin = world.client(0);
-        world.create_topic(admin, "t", partitions);
+        for place in world.create_topic(admin, "t", partitions).places {
+            world.commit(admin, place.partition, &batch("", 100));
+        }
         let client = world.connect_kafka(1);
         let find = FindCoordinatorRequest { key: "g".into(), ..Default::default() };
         world.kafka_ask(client, 0, 1, &find);
@@ -209,10 +212,10 @@ fn offsets_of_more_partitions_than_a_page_are_committed_and_fetched() {
     let mut scene = Scene::new(1_100);
     let with_text = |index| OffsetCommitRequestPartition {
         committed_metadata: Some("x".repeat(300)),
-        ..at(index, index.into())
+        ..at(index, (index % 100).into())
     };
     assert_eq!(scene.commit(8, &commit("g", (0..1_100).map(with_text).collect())), [NONE; 1_100]);
-    assert!(scene.offsets().into_iter().eq((0..1_100).map(|index| (index, index.into()))));
+    assert!(scene.offsets().into_iter().eq((0..1_100).map(|index| (index, (index % 100).into()))));
 }
 
 #[test]
@@ -367,6 +370,7 @@ fn deposed_coordinator_returns_no_offset_and_confirms_no_commit() {
         let mut cluster = Cluster::with(&[1; 3], |config| config.log.lanes_per_shard = 1);
         cluster.pass(SECONDS);
         cluster.create_topic("t", 1, None, MOMENT);
+        call(&mut cluster, 0, &kafka_produce("t", 0, &batch("", 9)));
         cluster.call(0, &TopicDescribe { name: GROUPS_TOPIC.into() }, SECONDS);
         let homes = cluster.shard(0).view().topic(GROUPS_TOPIC).unwrap().assignments.clone();
         let mut names = (0..).map(|number| format!("g{number}"));
@@ -383,7 +387,7 @@ fn deposed_coordinator_returns_no_offset_and_confirms_no_commit() {
         assert_eq!(commit_at(&mut cluster, successor, 2), NONE);
         cluster.thaw(0);
         match is_commit {
-            true => commit_at(&mut cluster, 0, 1),
+            true => commit_at(&mut cluster, 0, 0),
             false => call(&mut cluster, 0, &all_offsets(&group)).error_code,
         }
     };

@@ -315,6 +315,7 @@ fn commit_that_goes_back_is_fetched_after_a_restart() {
     let run = || {
         let (mut world, client) = begun(2, 1);
         prepare_groups(&mut world, client);
+        produce(&mut world, client, &batch("x", 9));
         for committed_offset in [9, 4] {
             let partitions =
                 vec![OffsetCommitRequestPartition { committed_offset, ..Default::default() }];

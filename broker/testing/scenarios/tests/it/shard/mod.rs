@@ -50,6 +50,7 @@ mod out_of_date;
 mod peers;
 mod polling;
 mod pools;
+mod positions;
 mod pressure;
 mod producer_fences;
 mod queues;

@@ -23,7 +23,7 @@ impl Scene {
     }
 
     fn undelete(&mut self, id: TopicId, name: &str) -> NameTag {
-        let reply = self.administer(&TopicUndelete { id, name: name.into() });
+        let reply = self.administer(&TopicUndelete { id, name: name.into(), force: false });
         TopicUndeleteReply::decode(&reply).unwrap().topic.name_tag
     }
 
@@ -78,7 +78,8 @@ fn records_outlive_the_cleaner_and_restarts_and_return_beside_a_new_topic_of_the
     scene.pass_with_free_space(20, ROOMY_BYTES);
     assert_eq!(scene.deleted_names(), ["t"]);
 
-    let refused = scene.cluster.call(0, &TopicUndelete { id, name: "t".into() }, MOMENT);
+    let refused =
+        scene.cluster.call(0, &TopicUndelete { id, name: "t".into(), force: false }, MOMENT);
     assert_eq!(refused.error().code, ErrorCode::TopicExists);
     scene.undelete(id, "saved");
     scene.produce(old, "later");

@@ -5,8 +5,10 @@ use std::ops::Range;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     DeleteRecords, OffsetSearch, OffsetsQuery, QueueDescribe, QueueDescribeReply, QueueStatus,
+    TopicDelete,
 };
 use corelog_restore::PointChoice;
+use corelog_sim::scene::{kafka_fetch, topic_create};
 
 use super::scene::{FAILOVER, MOMENT, Scene};
 
@@ -79,4 +81,31 @@ fn jump_is_neither_a_waiting_nor_an_expired_job() {
     scene.trim(jobs, end);
     scene.pass(MOMENT);
     assert_eq!(scene.queue_status(jobs).expired, 3);
+}
+
+#[test]
+fn topic_that_begins_with_a_jump_is_evicted_and_restored_like_any_other() {
+    let mut scene = Scene::with_bucket();
+    for broker in 0..3 {
+        let world = scene.cluster.world(broker);
+        let client = world.connect_kafka(0);
+        world.kafka_ask(client, 11, 1, &kafka_fetch("t", 0, 0));
+    }
+    scene.pass(FAILOVER);
+    scene.administer(&TopicDelete { name: "t".into(), purge: true, timeout_ms: 0 });
+    scene.partitions = scene.create(&topic_create("t", 3));
+
+    let partition = scene.partitions[1];
+    ["old 1", "old 2"].iter().for_each(|text| scene.produce(partition, text));
+    assert_eq!(scene.query(OffsetsQuery::bounds(partition)).log_start, Offset(1_000_000_000));
+    scene.evict(partition);
+    scene.checkpoint();
+    assert_eq!(scene.read_from(0, partition, 150).values, ["old 1", "old 2"]);
+
+    let mut scene = scene.successor(PointChoice::Newest);
+    scene.produce(partition, "new");
+    assert_eq!(scene.values(partition), ["old 1", "old 2", "new"]);
+    // The eviction has added some filler records.
+    let lags = scene.partitions.map(|partition| scene.lag(partition, 0));
+    assert!(matches!(lags, [0, 3..100, 0]), "{lags:?}");
 }

@@ -146,7 +146,7 @@ fn restore_finds_a_trim_although_the_topic_was_deleted_or_renamed_later() {
     scene.checkpoint();
     assert_eq!(scene.restore_topic().values(partition), ["early"]);
 
-    scene.administer(&TopicUndelete { id, name: "renamed".into() });
+    scene.administer(&TopicUndelete { id, name: "renamed".into(), force: false });
     scene.checkpoint();
     for name in ["t", "renamed"] {
         let request = Request { topic: Some(name.into()), ..scene.topic_request(None) };

@@ -141,7 +141,7 @@ fn native_sample(
         }
         FrameKind::DeletedTopicList => sample!(DeletedTopicList::default(), &[]),
         FrameKind::TopicUndelete => {
-            sample!(TopicUndelete { id: TopicId(u32::MAX), name }, &[on_cluster(Alter)])
+            sample!(with!(TopicUndelete { id: TopicId(u32::MAX), name }), &[on_cluster(Alter)])
         }
         FrameKind::TopicPurge => {
             let purge = TopicPurge { ids: vec![TopicId(u32::MAX)] };
