@@ -64,15 +64,20 @@ impl From<Denial> for Failure {
 
 impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
+        if refusal.code == ErrorCode::KeysWouldMove {
+            let message = format!(
+                "{}. `corelog topic alter --force` makes the change anyway",
+                refusal.message
+            );
+            return Self::new(KafkaError::POLICY_VIOLATION, message);
+        }
         let code = match refusal.code {
             _ if let Some(kind) = refusal.denied_kind() => KafkaError::denied(kind),
             ErrorCode::TopicExists => KafkaError::TOPIC_ALREADY_EXISTS,
             ErrorCode::UnknownTopic => KafkaError::UNKNOWN_TOPIC_OR_PARTITION,
             ErrorCode::InvalidTopic => KafkaError::INVALID_TOPIC_EXCEPTION,
             ErrorCode::InvalidConfig => KafkaError::INVALID_CONFIG,
-            ErrorCode::LimitReached | ErrorCode::KeysWouldMove | ErrorCode::TopicProtected => {
-                KafkaError::POLICY_VIOLATION
-            }
+            ErrorCode::LimitReached | ErrorCode::TopicProtected => KafkaError::POLICY_VIOLATION,
             ErrorCode::SecurityDisabled => KafkaError::SECURITY_DISABLED,
             ErrorCode::UpgradeRequired => KafkaError::INVALID_REQUEST,
             ErrorCode::UnknownUser => KafkaError::RESOURCE_NOT_FOUND,

@@ -4,14 +4,18 @@
 //! when it moves.
 
 use std::collections::BTreeMap;
-use corelog_base::limits::{CLUSTER_VERSION_0_7, PARTITIONS_PER_REQUEST_MAX};
-use corelog_controller::view::View;
-use corelog_protocol::ids::{LaneId, PartitionId};
-use corelog_protocol::message::{OffsetSearch, OffsetsAnswer, OffsetsQuery};
+
 use corelog_api::{AdminRequest, LeaderRequest, Refusal, Reply, Request};
 use corelog_base::io::time::Nanos;
+use corelog_base::limits::{CLUSTER_VERSION_0_7, PARTITIONS_PER_REQUEST_MAX};
+use corelog_controller::Topic;
+use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::message::{GROUPS_TOPIC, GroupRemoveMember, GroupRequest, group_home};
+use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::message::{
+    GROUPS_TOPIC, GroupRemoveMember, GroupRequest, OffsetSearch, OffsetsAnswer, OffsetsQuery,
+    group_home,
+};
 
 use crate::{Broker, KafkaError};
 
@@ -70,7 +74,7 @@ fn lane_of(view: &View, partition: PartitionId) -> Option<LaneId> {
 pub(super) async fn ask_bounds(
     broker: &Broker,
     partitions: impl Iterator<Item = PartitionId>,
-    search: Option<OffsetSearch>,
+    search: OffsetSearch,
 ) -> Option<BTreeMap<PartitionId, OffsetsAnswer>> {
     let view = broker.view();
     if view.state().settings().version < CLUSTER_VERSION_0_7 {
@@ -78,7 +82,7 @@ pub(super) async fn ask_bounds(
     }
     let mut by_lane: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for partition in partitions {
-        let query = OffsetsQuery { search, ..OffsetsQuery::bounds(partition) };
+        let query = OffsetsQuery { search: Some(search), ..OffsetsQuery::bounds(partition) };
         by_lane.entry(lane_of(&view, partition)).or_default().push(query);
     }
     let count: usize = by_lane.values().map(Vec::len).sum();
@@ -91,6 +95,17 @@ pub(super) async fn ask_bounds(
         _ => Vec::new(),
     });
     Some(answers.filter(|it| it.error.is_none()).map(|it| (it.partition, it)).collect())
+}
+
+/// Whether the leaders confirm that a topic has no records.
+pub(super) async fn is_empty(broker: &Broker, topic: &Topic) -> bool {
+    // No record is that late, so the search reads none.
+    let search = |(partition, _)| LeaderRequest::FirstFrom { partition, timestamp: i64::MAX };
+    let results = call_leaders(broker, &Vec::from_iter(topic.partitions().map(search))).await;
+    let is_empty = |it: &OffsetsAnswer| it.error.is_none() && it.log_start == it.committed_end;
+    results
+        .iter()
+        .all(|result| matches!(result, Ok(Reply::Offsets(answers)) if answers.iter().all(is_empty)))
 }
 
 /// Whether a request that failed with this code may be resent. That is the case only if the request definitely had no

@@ -19,6 +19,7 @@ use super::alter_configs::check_config;
 use super::assignments::{Assigner, invalid_assignment};
 use super::changes::{CHANGES_AT_ONCE, Failure, confirmed_view, error_of, make_changes, repeated};
 use super::describe_configs::{CONFIG_BYTES, topic_configs};
+use super::leaders::is_empty;
 use crate::codec::Uuid;
 use crate::message::{
     CreatePartitionsRequest, CreatePartitionsRequestTopic, CreatePartitionsResponse,
@@ -381,9 +382,11 @@ async fn check_new_partitions<'v>(
             .await?;
     }
 
-    // Force the change, because Kafka allows adding partitions to a compacted topic and Kafka clients have no way to
-    // force a change. A topic with an ordered queue is the exception, since new partitions would break the ordering.
-    let force = !topic.has_ordered_queue;
+    // Kafka allows adding partitions to a compacted topic, and tools do so right after they have created one. An empty
+    // topic has no keys to move.
+    let force = topic.settings.cleanup.policy.compacts()
+        && !topic.has_ordered_queue
+        && is_empty(broker, topic).await;
     let changes = TopicChanges { partitions: Some(count), force, ..TopicChanges::default() };
     Ok((
         TopicAlter { name: wanted.name.clone(), changes, configs: Vec::new(), timeout_ms: 0 },

@@ -302,7 +302,45 @@ fn protected_topic_outlasts_deletions_rewrites_and_restarts_until_the_protection
 }
 
 #[test]
-fn partitions_are_added_to_a_compacted_topic_but_not_under_an_ordered_queue() {
+fn keys_of_a_compacted_topic_with_records_never_move() {
+    let mut world = lone_broker();
+    create(&mut world, &[]);
+    assert_eq!(grow(&mut world, "t", 2, false), OK);
+    let set_policy =
+        |world: &mut World, policy| alter(world, &[(ConfigAction::Set, "cleanup.policy", policy)]);
+    assert_eq!([set_policy(&mut world, "compact"), set_policy(&mut world, "delete")], [OK; 2]);
+
+    let client = world.client(0);
+    let partition = world.describe(client, "t").places[1].partition;
+    world.commit(client, partition, &corelog_sim::scene::batch("record", 1));
+    assert_eq!(set_policy(&mut world, "compact"), KafkaError::POLICY_VIOLATION);
+
+    let changes = corelog_protocol::message::TopicChanges { force: true, ..Default::default() };
+    let configs = vec![corelog_protocol::message::ConfigChange::set("cleanup.policy", "compact")];
+    world.call(
+        client,
+        1,
+        &corelog_protocol::message::TopicAlter {
+            name: "t".into(),
+            changes,
+            configs,
+            timeout_ms: 0,
+        },
+    );
+    let topics =
+        vec![CreatePartitionsRequestTopic { name: "t".into(), count: 3, assignments: None }];
+    let refused = call(&mut world, &CreatePartitionsRequest { topics, ..Default::default() })
+        .results
+        .remove(0);
+    assert_eq!(
+        (refused.error_code, settings(&world).partitions),
+        (KafkaError::POLICY_VIOLATION, 2)
+    );
+    assert!(refused.error_message.unwrap().contains("`corelog topic alter --force`"));
+}
+
+#[test]
+fn partitions_are_added_to_an_empty_compacted_topic_but_not_under_an_ordered_queue() {
     let mut world = lone_broker();
     create(&mut world, &[("cleanup.policy", "compact")]);
     assert_eq!(grow(&mut world, "other", 2, false), KafkaError::UNKNOWN_TOPIC_OR_PARTITION);
