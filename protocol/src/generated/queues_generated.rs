@@ -2160,6 +2160,7 @@ impl<'a> QueueConfigure<'a> {
     pub const VT_REPLAY: ::flatbuffers::VOffsetT = 14;
     pub const VT_START: ::flatbuffers::VOffsetT = 16;
     pub const VT_RESTART: ::flatbuffers::VOffsetT = 18;
+    pub const VT_DEFERS_RIGHTS: ::flatbuffers::VOffsetT = 20;
 
     #[inline]
     pub unsafe fn init_from_table(table: ::flatbuffers::Table<'a>) -> Self {
@@ -2176,6 +2177,7 @@ impl<'a> QueueConfigure<'a> {
         if let Some(x) = args.settings { builder.add_settings(x); }
         if let Some(x) = args.queue { builder.add_queue(x); }
         builder.add_partition(args.partition);
+        builder.add_defers_rights(args.defers_rights);
         builder.add_restart(args.restart);
         builder.add_replay(args.replay);
         builder.add_start_at_end(args.start_at_end);
@@ -2247,6 +2249,14 @@ impl<'a> QueueConfigure<'a> {
         // which contains a valid value in this slot
         unsafe { self._tab.get::<bool>(QueueConfigure::VT_RESTART, Some(false)).unwrap()}
     }
+
+    #[inline]
+    pub fn defers_rights(&self) -> bool {
+        // Safety:
+        // Created from valid Table for this object
+        // which contains a valid value in this slot
+        unsafe { self._tab.get::<bool>(QueueConfigure::VT_DEFERS_RIGHTS, Some(false)).unwrap()}
+    }
 }
 
 impl ::flatbuffers::Verifiable for QueueConfigure<'_> {
@@ -2263,6 +2273,7 @@ impl ::flatbuffers::Verifiable for QueueConfigure<'_> {
             .visit_field::<bool>("replay", Self::VT_REPLAY, false)?
             .visit_field::<u64>("start", Self::VT_START, false)?
             .visit_field::<bool>("restart", Self::VT_RESTART, false)?
+            .visit_field::<bool>("defers_rights", Self::VT_DEFERS_RIGHTS, false)?
             .finish();
         Ok(())
     }
@@ -2277,6 +2288,7 @@ pub struct QueueConfigureArgs<'a> {
     pub replay: bool,
     pub start: u64,
     pub restart: bool,
+    pub defers_rights: bool,
 }
 
 impl<'a> Default for QueueConfigureArgs<'a> {
@@ -2291,6 +2303,7 @@ impl<'a> Default for QueueConfigureArgs<'a> {
             replay: false,
             start: 0,
             restart: false,
+            defers_rights: false,
         }
     }
 }
@@ -2342,6 +2355,11 @@ impl<'a: 'b, 'b, A: ::flatbuffers::Allocator + 'a> QueueConfigureBuilder<'a, 'b,
     }
 
     #[inline]
+    pub fn add_defers_rights(&mut self, defers_rights: bool) {
+        self.fbb_.push_slot::<bool>(QueueConfigure::VT_DEFERS_RIGHTS, defers_rights, false);
+    }
+
+    #[inline]
     pub fn new(_fbb: &'b mut ::flatbuffers::FlatBufferBuilder<'a, A>) -> QueueConfigureBuilder<'a, 'b, A> {
         let start = _fbb.start_table();
         QueueConfigureBuilder {
@@ -2368,6 +2386,7 @@ impl ::core::fmt::Debug for QueueConfigure<'_> {
         ds.field("replay", &self.replay());
         ds.field("start", &self.start());
         ds.field("restart", &self.restart());
+        ds.field("defers_rights", &self.defers_rights());
         ds.finish()
     }
 }

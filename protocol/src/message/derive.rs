@@ -13,6 +13,7 @@ macro_rules! any_of {
         $(#[$doc])*
         #[derive(Clone, PartialEq, Eq, Debug)]
         #[allow(missing_docs, reason = "each variant is documented by its message")]
+        #[allow(clippy::large_enum_variant, reason = "a message lives only until it is handled")]
         pub enum $enum {
             $( $variant($name), )*
         }

@@ -8,7 +8,7 @@ use std::fmt;
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
-use super::{
+use super::{TOPIC_NAME_BYTES_MAX, 
     GROUP_NAME_BYTES_MAX, QueueRequest, TABLES_MAX, check, check_topic_name, message,
     read_root_within, sealed,
 };
@@ -62,6 +62,22 @@ pub mod queue_headers {
     pub fn millis(value: Option<&[u8]>) -> Option<i64> {
         str::from_utf8(value?).ok()?.parse().ok()
     }
+}
+
+/// The name `TOPIC.dead`. A topic name that leaves no space for the suffix is shortened.
+#[must_use]
+pub fn default_dead_letter_topic(topic: &str) -> String {
+    const SUFFIX: &str = ".dead";
+    let end = topic.floor_char_boundary(TOPIC_NAME_BYTES_MAX - SUFFIX.len());
+    // Shorten it further if the result would be the topic itself.
+    let end = if topic[end..] == *SUFFIX { end - 1 } else { end };
+    format!("{}{SUFFIX}", &topic[..topic.floor_char_boundary(end)])
+}
+
+/// Whether a queue with this name keeps track of the dead letters that a redrive has sent back.
+#[must_use]
+pub fn is_redrive_queue(name: &str) -> bool {
+    name.strip_prefix("redrive-").is_some_and(|id| id.len() == 8 && id.bytes().all(|it| it.is_ascii_hexdigit()))
 }
 
 /// A worker's acknowledgment of a leased record. The values 1 to 4 match Kafka's.
@@ -408,6 +424,8 @@ tables! {
         /// If set, an existing queue keeps its settings, but forgets what it has finished and starts over like a new
         /// queue. Its leases end.
         restart: bool,
+        /// If set, the sender needs no permission on the dead-letter topic yet. Rejected jobs wait until it has them.
+        defers_rights: bool,
     } where it {
         is_queue_name(&it.queue) => "queue: a name has 1 to 249 letters, digits and characters of ._-:@+=",
         !(it.replace && it.restart) => "queue: a restart cannot change the settings",

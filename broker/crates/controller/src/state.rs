@@ -586,7 +586,7 @@ impl State {
         // All checks are above this line, because a rejected command must change nothing.
         let mut topic = Topic::clone(topic);
         self.config_bytes = config_bytes;
-        // Leaders maintain the queue digest only under the `queue` policy, so a policy change invalidates the digest.
+        // Only the `queue` policy has marks, and clears the digest before a queue is created. So the leader sends both anew.
         if topic.settings.cleanup.policy != settings.cleanup.policy {
             self.config_bytes -= topic.mark_bytes();
             topic.queues_digest = 0;

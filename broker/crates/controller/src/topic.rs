@@ -173,8 +173,7 @@ pub struct Topic {
     pub other_lanes: Vec<(PartitionId, LaneId)>,
     /// Whether one of the topic's queues delivers in key order. The leader of partition 0 keeps this up to date.
     pub has_ordered_queue: bool,
-    /// A checksum of the topic's queue names, or 0 if unknown. The leader of partition 0 keeps this up to date while
-    /// the policy is `queue`.
+    /// A checksum of the topic's queue names, or 0 if unknown. The leader of partition 0 keeps this up to date.
     pub queues_digest: u32,
     /// A keyed hash of each name covered by `queues_digest`. Empty if there is no cluster key, if the cluster version
     /// is below 3, or if the topic's holder has used up its share of config bytes.

@@ -507,6 +507,16 @@ fn check_queue(cx: &mut Evaluation<'_>, fault: &Fault) {
                 or remove waiting ones with `corelog queue cancel`";
             cx.add(Condition::QueueStuck, format!("{topic}/{name}"), summary, advice);
         }
+        Fault::QueueHoldsRetention { name, topic, index } => {
+            let queue = if name.is_empty() { "a queue".into() } else { format!("queue {name:?}") };
+            let summary = format!(
+                "{queue} of topic {topic} has unfinished jobs that are older than the topic's \
+                 retention, so partition {index} keeps all records from them on"
+            );
+            let advice = "see `corelog queue peek`; start workers, remove the jobs with \
+                `corelog queue cancel`, or delete an unused queue with `corelog queue delete`";
+            cx.add(Condition::QueueStuck, format!("{topic}/{name}/retention"), summary, advice);
+        }
         Fault::DeadLettersStalled { name, topic, index } => {
             let summary = format!(
                 "queue {name:?} of topic {topic} cannot write the dead letters of partition {index}"

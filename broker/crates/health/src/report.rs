@@ -199,6 +199,13 @@ pub enum Fault {
         index: u32,
         records: u64,
     },
+    /// An unfinished job keeps this partition from deleting records that are past their retention. The name is empty if
+    /// the job's queue does not exist in this partition yet.
+    QueueHoldsRetention {
+        name: Box<str>,
+        topic: Box<str>,
+        index: u32,
+    },
     /// A queue is holding back jobs in this partition, because its state has no memory to grow.
     QueueOutOfMemory {
         name: Box<str>,
@@ -454,7 +461,6 @@ variants!(Fault {
     25 => FirstCopy { lane },
     30 => GroupStandstill { name, topic, index, offset, removals, reason },
     31 => GroupLostRecords { name, topic, index, records },
-    36 => GroupSkippedRecords { name, topic, index, records },
     32 => QueueOutOfMemory { name, topic, index },
     33 => DeadLettersStalled { name, topic, index },
     34 => QueueLostJobs { name, topic, index, records },
@@ -470,6 +476,8 @@ variants!(Fault {
     52 => TransactionsCrowd { lane, account, topic, cause },
     53 => ProducersOfAccountEvicted { lane, account },
     54 => QueueHoldsBack { name, topic, index, records },
+    55 => GroupSkippedRecords { name, topic, index, records },
+    56 => QueueHoldsRetention { name, topic, index },
     60 => BrokerSlow { cause, delay_us, majority_delay_us },
     61 => BrokerFlapping { broker, failures, wait_seconds },
     62 => DetectTooShort { broker, round_trip_ms, detect_ms },

@@ -18,7 +18,9 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-use corelog_protocol::message::{HIDDEN_TOPIC, QueueConfigure, QueueRecord, QueueSettings};
+use corelog_protocol::message::{
+    HIDDEN_TOPIC, QueueConfigure, QueueRecord, QueueSettings, default_dead_letter_topic,
+};
 pub use state::Worker;
 pub(super) use state::WorkerState;
 
@@ -104,7 +106,7 @@ impl QueueConfig {
     #[must_use]
     pub fn named(topic: &str, queue: &str) -> Self {
         let settings = QueueSettings {
-            dead_letter_topic: format!("{topic}.dead"),
+            dead_letter_topic: default_dead_letter_topic(topic),
             ..QueueSettings::default()
         };
         let processing_max = Duration::from_secs(3_600);

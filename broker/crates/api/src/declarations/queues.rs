@@ -112,15 +112,15 @@ declare!(QueueDescribe {
 /// Checks that the subject may create and write to the queue's dead-letter topic, because the broker will do both on
 /// the subject's behalf.
 ///
-/// The check is skipped when a worker only copies a queue from partition 0 to another partition. That is safe, because
-/// the queue rechecks the permissions for each dead letter.
+/// The check is skipped when a worker only copies a queue from partition 0 to another partition, and for a share group,
+/// whose members choose no dead-letter topic. That is safe, because the queue rechecks the permissions for each dead letter.
 fn check_dead_letter_topic(check: &Check<'_>, configure: &QueueConfigure) -> Verdict {
     let Some(settings) = &configure.settings else { return Ok(()) };
     let target = settings.dead_letter_topic.as_str();
     let topic = check.metadata.topic_of(configure.partition);
     let index = topic.and_then(|topic| topic.index_of(configure.partition));
     let is_copy = !configure.replace && index != Some(0);
-    if is_copy || ["", HIDDEN_TOPIC].contains(&target) {
+    if is_copy || configure.defers_rights || ["", HIDDEN_TOPIC].contains(&target) {
         return Ok(());
     }
     check.topic(Write, target)?;

@@ -269,6 +269,10 @@ impl Queue {
             configs.map(|configs| Box::new(configs.applied_to(&self.progress.settings, topic)));
     }
 
+    pub fn first_unfinished(&self) -> Offset {
+        self.progress.finished.next_missing(Offset(0))
+    }
+
     /// Forgets all leases, failures and finished records, and delivers the records from `start` on.
     pub fn restart(&mut self, cx: &mut Context<'_>, start: Offset) {
         let Progress { settings, owner, .. } = std::mem::take(&mut self.progress);

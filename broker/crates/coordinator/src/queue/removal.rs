@@ -49,7 +49,7 @@ impl Removal {
         queues: impl Iterator<Item = &'q Queue>,
     ) -> Option<Offset> {
         let firsts = queues.map(|queue| {
-            let unfinished = queue.progress.finished.next_missing(Offset(0));
+            let unfinished = queue.first_unfinished();
             skipped_in_log(cx, queue).next().map_or(unfinished, |first| unfinished.min(first.start))
         });
         let mut first = firsts.min().filter(|first| *first > self.log_start)?;

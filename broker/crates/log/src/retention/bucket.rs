@@ -4,7 +4,7 @@
 
 use corelog_base::io::bucket::BucketError;
 use corelog_base::io::time::{Monotonic, Now};
-use corelog_protocol::ids::{LaneId, Offset, PartitionId};
+use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_remote_log::{Expiring, Job, find_log_starts};
 
 use super::Retainer;
@@ -12,7 +12,7 @@ use crate::read::BucketReads;
 use crate::state::clock::corrected_time_max;
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::tail::Tail;
-use crate::step::{LogConfig, Startup};
+use crate::step::{Common, LogConfig, Startup};
 
 type FoundStarts = Result<Vec<(PartitionId, Offset)>, BucketError>;
 
@@ -64,20 +64,26 @@ impl BucketExpiry {
     }
 
     /// Continues the search. When it finishes, requests the log start offsets that it found.
-    pub fn advance(&mut self, lane: LaneId, partitions: &Partitions, retention: &mut Retainer) {
+    pub fn advance(
+        &mut self,
+        common: &mut Common,
+        partitions: &Partitions,
+        retention: &mut Retainer,
+    ) {
         let Some(result) = self.search.as_mut().and_then(Job::poll) else { return };
         self.search = None;
 
         match result {
             Ok(starts) => {
                 for (id, start) in starts {
-                    if let Some(partition) = partitions.get(id) {
-                        retention.request(partition, start);
-                    }
+                    retention.expire(common, partitions, id, start);
                 }
             }
             Err(error) => {
-                tracing::warn!(lane = lane.0, "retention in the bucket is postponed: {error}")
+                tracing::warn!(
+                    lane = common.config.lane.0,
+                    "retention in the bucket is postponed: {error}"
+                )
             }
         }
     }

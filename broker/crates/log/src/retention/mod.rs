@@ -25,7 +25,7 @@ use crate::format::{blocks, footer};
 use crate::state::clock::corrected_time_max;
 use crate::state::partitions::{Partition, Partitions};
 use crate::state::starts::{LogStarts, PendingStarts};
-use crate::step::{Common, Io, Purpose, Startup};
+use crate::step::{Common, Io, LogEvent, Purpose, Startup};
 use crate::store::segment::IndexLocation;
 use crate::store::segments::Segments;
 
@@ -37,6 +37,9 @@ const FOOTERS_PER_ENTRY: usize = 16;
 pub struct Retainer {
     /// The new log start offsets that the leader will put into its next log start entry.
     wanted: BTreeMap<PartitionId, Offset>,
+    /// The offsets up to which records are too old, in partitions that have queues. Those records may be unfinished jobs,
+    /// so the queues decide how many of them go.
+    aged: BTreeMap<PartitionId, Offset>,
 
     footer: Footer,
     /// Number of footers read since the first log start offset was added to `wanted`.
@@ -80,6 +83,45 @@ impl Retainer {
         if start > self.start_of(partition) {
             self.wanted.insert(partition.id, start);
         }
+    }
+
+    /// Like [`Self::request`], for the records that retention has found. Leaves them to the partition's queues, if it has any.
+    pub fn expire(
+        &mut self,
+        common: &mut Common,
+        partitions: &Partitions,
+        id: PartitionId,
+        start: Offset,
+    ) {
+        let Some(partition) = partitions.get(id) else { return };
+        let has_queues =
+            partitions.get(id.queue_state()).is_some_and(|state| state.next_offset > Offset(0));
+        if !has_queues && !partition.has_queues {
+            self.request(partition, start);
+        } else if start > self.searched_end(partition) {
+            self.aged.insert(id, start);
+            common.events.push_back(LogEvent::JobsAged(id));
+        }
+    }
+
+    /// The offset up to which a partition's records only wait for its queues.
+    pub fn aged_end(&self, partition: PartitionId) -> Option<Offset> {
+        self.aged.get(&partition).copied()
+    }
+
+    /// Called when a partition's retention has changed, or the partition is gone.
+    pub fn forget_aged(&mut self, partition: PartitionId) {
+        self.aged.remove(&partition);
+    }
+
+    /// Makes a new leader search again, and so notify the queues.
+    pub fn forget_all_aged(&mut self) {
+        self.aged.clear();
+    }
+
+    /// Where the search for old records continues.
+    fn searched_end(&self, partition: &Partition) -> Offset {
+        self.start_of(partition).max(self.aged_end(partition.id).unwrap_or_default())
     }
 
     /// The log start offset that will apply once all pending changes are committed.
@@ -131,6 +173,7 @@ impl Retainer {
 
         // Sequence of the oldest segment whose footer must be read. `u64::MAX` matches no segment.
         let mut needed = u64::MAX;
+        let mut expired = LogStarts::new();
         for partition in &mut partitions.list {
             let has_records = !partition.deleted && partition.log_start < partition.high_watermark;
             let Some(retention) = partition.retention.filter(|_| has_records) else { continue };
@@ -139,10 +182,14 @@ impl Retainer {
             }
             if let Some(age_ms) = retention.age_ms.filter(|_| common.config.is_clock_confirmed) {
                 let age_ms = Startup::safe_age_ms(common.config.startup, age_ms, io.now.monotonic);
-                let sequence = self.expire_by_age(segments, &footer, partition, age_ms, time);
-                needed = needed.min(sequence.unwrap_or(needed));
+                let mut search =
+                    AgeSearch { end: self.searched_end(partition), partition, age_ms, time };
+                needed = needed.min(search.run(segments, &footer).unwrap_or(needed));
+                let AgeSearch { end, partition, .. } = search;
+                expired.extend((end > self.searched_end(partition)).then_some((partition.id, end)));
             }
         }
+        expired.into_iter().for_each(|(id, end)| self.expire(common, partitions, id, end));
 
         // Only one footer is read at a time, so pick the oldest one that any partition needs.
         if self.footers_read < FOOTERS_PER_ENTRY
@@ -205,28 +252,32 @@ impl Retainer {
             self.request(partition, Offset(start));
         }
     }
+}
 
-    /// Expires the batches that are older than `age_ms`. If the search needs a segment's footer to continue, returns
-    /// that segment's sequence.
-    fn expire_by_age(
-        &mut self,
-        segments: &Segments,
-        footer: &Footer,
-        partition: &mut Partition,
-        age_ms: u64,
-        time: LaneTime<'_>,
-    ) -> Option<u64> {
-        let cutoff = time.now.saturating_sub_unsigned(age_ms);
+/// Finds the batches of one partition that are older than `age_ms`.
+struct AgeSearch<'a> {
+    partition: &'a mut Partition,
+    age_ms: u64,
+    time: LaneTime<'a>,
+    /// The records below this offset are too old.
+    end: Offset,
+}
+
+impl AgeSearch<'_> {
+    /// If the search needs a segment's footer to continue, returns that segment's sequence.
+    fn run(&mut self, segments: &Segments, footer: &Footer) -> Option<u64> {
+        let (age_ms, id) = (self.age_ms, self.partition.id);
+        let cutoff = self.time.now.saturating_sub_unsigned(age_ms);
         // Records are allowed to outlive their retention time by some slack: 10 % of that time, clamped to between 5 s
         // and a minute. Use part of that slack (a third of whatever exceeds 5 s) to delay the search, so that each log
         // start entry covers more records. If `oldest_time` is `None`, the comparison fails and the search runs.
         let delay_ms = (age_ms / 10).min(60_000).saturating_sub(5_000) / 3;
-        if partition.expiry.oldest_time >= Some(cutoff.saturating_sub_unsigned(delay_ms)) {
+        if self.partition.expiry.oldest_time >= Some(cutoff.saturating_sub_unsigned(delay_ms)) {
             return None;
         }
 
-        for (sealed, part) in segments.parts_from(partition) {
-            if part.next <= self.start_of(partition).0 {
+        for (sealed, part) in segments.parts_from(self.partition) {
+            if part.next <= self.end.0 {
                 continue;
             }
             let index = match (&sealed.index, footer) {
@@ -246,39 +297,29 @@ impl Retainer {
                 time: part.time_max,
                 timestamp_max: part.timestamp_max,
             }];
-            let entries = index
-                .find(partition.id.0)
-                .map_or(&whole[..], |indexed| index.index_entries_of(indexed));
+            let entries =
+                index.find(id.0).map_or(&whole[..], |indexed| index.index_entries_of(indexed));
             let end = PartEnd { offset: part.next, lsn: sealed.end_lsn };
-            if !self.expire_index_entries(partition, entries, end, cutoff, time) {
+            if !self.expire_index_entries(entries, end, cutoff) {
                 return None;
             }
         }
 
         let active = segments.active()?;
-        let part = active.active_part(partition)?;
+        let part = active.active_part(self.partition)?;
         let end = PartEnd { offset: part.next_offset, lsn: Lsn(u64::MAX) };
         self.expire_index_entries(
-            partition,
             &active.index_entries().index_entries_of(&part).decoded(),
             end,
             cutoff,
-            time,
         );
         None
     }
 
     /// Expires the batches that these index entries cover. Returns true if all are older than `cutoff`.
-    fn expire_index_entries(
-        &mut self,
-        partition: &mut Partition,
-        entries: &[IndexEntry],
-        end: PartEnd,
-        cutoff: i64,
-        LaneTime { now, steps }: LaneTime<'_>,
-    ) -> bool {
-        // Start at the index entry that contains the log start offset.
-        let start = self.start_of(partition).0;
+    fn expire_index_entries(&mut self, entries: &[IndexEntry], end: PartEnd, cutoff: i64) -> bool {
+        // Start at the index entry that contains the first record that is not known to be too old.
+        let (LaneTime { now, steps }, start) = (self.time, self.end.0);
         let first = entries.partition_point(|entry| entry.offset <= start).saturating_sub(1);
         let time_of = |at: usize| {
             let next = entries.get(at + 1).map_or(end.lsn, |next| Lsn(next.lsn));
@@ -289,9 +330,10 @@ impl Retainer {
         // that the next ticks can skip this search.
         let oldest = (first..entries.len()).find(|at| time_of(*at) >= cutoff);
         if oldest.unwrap_or(entries.len()) > first {
-            self.request(partition, Offset(oldest.map_or(end.offset, |at| entries[at].offset)));
+            let expired_end = Offset(oldest.map_or(end.offset, |at| entries[at].offset));
+            self.end = self.end.max(expired_end.min(self.partition.high_watermark));
         }
-        partition.expiry.oldest_time = oldest.map(time_of);
+        self.partition.expiry.oldest_time = oldest.map(time_of);
         oldest.is_none()
     }
 }

@@ -87,6 +87,8 @@ pub struct Partition {
     has_moved_away: bool,
     /// Whether the batches hold the state of groups or queues, and may therefore use the disk reserve.
     pub holds_state: bool,
+    /// Whether the topic has queues. The partition itself may not have them yet.
+    pub has_queues: bool,
     /// The offsets below this one are an offset jump. The metadata determines it, so it is the same on all replicas.
     pub first_offset: Offset,
     pub log_start: Offset,
@@ -121,6 +123,7 @@ impl Partition {
             deleted: false,
             has_moved_away: false,
             holds_state: id == id.queue_state(),
+            has_queues: false,
             first_offset: Offset(0),
             log_start: Offset(0),
             log_start_announced: Offset(0),
@@ -141,7 +144,9 @@ impl Partition {
 
     /// Raises all bounds to the partition's first offset.
     pub fn start_at(&mut self, first: Offset) {
-        let Self { first_offset, log_start, log_start_announced, next_offset, high_watermark, .. } = self;
+        let Self {
+            first_offset, log_start, log_start_announced, next_offset, high_watermark, ..
+        } = self;
         for bound in [first_offset, log_start, log_start_announced, next_offset, high_watermark] {
             *bound = first.max(*bound);
         }
@@ -408,7 +413,12 @@ impl Partitions {
             partition.next_offset = floor;
             partition.high_watermark = floor;
         }
-        partition.retention.replace(retention).is_some_and(|former| former != retention)
+        let has_changed =
+            partition.retention.replace(retention).is_some_and(|former| former != retention);
+        if has_changed {
+            partition.expiry.oldest_time = None;
+        }
+        has_changed
     }
 
     /// The partitions that are not deleted.

@@ -407,6 +407,8 @@ pub enum LogEvent {
     ReadRoom,
     /// Some log start offsets have moved, so the shard rereads the partition bounds.
     LogStartMoved,
+    /// More records of a partition with queues are past their retention; see [`crate::Log::aged_end`].
+    JobsAged(PartitionId),
     /// A new segment is in use. A shard that rebuilds its state from replayed entries should write a checkpoint soon.
     Rolled {
         first_lsn: Lsn,

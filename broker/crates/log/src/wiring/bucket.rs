@@ -68,7 +68,7 @@ impl Log {
         }
         let Self { common, tail, partitions, bucket_reads, retention, .. } = self;
         self.bucket_expiry.begin_if_due(&common.config, now, tail, partitions, bucket_reads);
-        self.bucket_expiry.advance(common.config.lane, partitions, retention);
+        self.bucket_expiry.advance(common, partitions, retention);
     }
 
     /// Returns the lane's tiered storage status, or `None` if the lane has never had a bucket.

@@ -43,6 +43,12 @@ impl Log {
         }
     }
 
+    /// The offset up to which a partition with queues is past its retention. The log does not delete those records by
+    /// itself, because they may be unfinished jobs.
+    pub fn aged_end(&self, partition: PartitionId) -> Option<Offset> {
+        self.retention.aged_end(partition)
+    }
+
     /// Encodes this leader's committed log starts, for a follower's [`Self::adopt_log_starts`]. If the lane has a
     /// bucket, the local starts are included too. The leader must be serving.
     pub fn committed_log_starts(&self) -> Vec<u8> {

@@ -17,6 +17,7 @@ impl Log {
         assert_ne!(partition, LOCAL_PARTITION);
         let has_changed = self.partitions.open(partition, retention);
         if has_changed {
+            self.retention.forget_aged(partition);
             self.bucket_expiry.on_retention_changed();
         }
     }
@@ -24,6 +25,11 @@ impl Log {
     /// Makes a partition begin with an offset jump up to `first`. May be called at any time, even during recovery.
     pub fn set_first_offset(&mut self, partition: PartitionId, first: Offset) {
         self.partitions.ensure(partition).start_at(first);
+    }
+
+    /// Makes retention by age wait for the topic's queues, even in a partition that has no queue state yet.
+    pub fn set_has_queues(&mut self, partition: PartitionId, has_queues: bool) {
+        self.partitions.ensure(partition).has_queues = has_queues;
     }
 
     /// Lets a partition's batches use the disk reserve, because they hold consumer group state. This call is not needed
@@ -35,6 +41,7 @@ impl Log {
     /// Deletes a partition permanently. The cleaner frees its space.
     pub fn delete_partition(&mut self, partition: PartitionId) {
         self.partitions.delete(partition);
+        self.retention.forget_aged(partition);
         self.set_thinning(partition, None);
     }
 
@@ -65,7 +72,8 @@ impl Log {
 
     /// The offsets that a partition has skipped at its creation, and in restores and recoveries.
     pub fn jumps(&self, partition: PartitionId) -> Jumps {
-        let first = self.partitions.get(partition).map(|partition| Offset(0)..partition.first_offset);
+        let first =
+            self.partitions.get(partition).map(|partition| Offset(0)..partition.first_offset);
         first.into_iter().chain(self.tail.housekeeping.jumps.of(partition).iter()).collect()
     }
 

@@ -82,6 +82,7 @@ impl Log {
         // Pending log start requests date from an earlier leadership, and so does the followers' compaction progress.
         // The new leader therefore discards both.
         self.retention.clear_wanted();
+        self.retention.forget_all_aged();
         self.compactor.set_purged_by_followers(Lsn(0));
 
         // The epoch start must carry the new epoch. If the append is rejected, restore the epoch that the log had as a

@@ -315,6 +315,7 @@ pub(crate) fn open_in_log(log: &mut Log, metadata: &State, partition: PartitionI
     let unlimited = Retention { age_ms: None, bytes: None };
     log.open_partition(partition, if is_sealed { unlimited } else { retention });
     log.set_first_offset(partition, topic.first_offset);
+    log.set_has_queues(partition, topic.queues_digest != 0);
     if is_state_topic(&topic.name) {
         log.set_holds_state(partition);
     }

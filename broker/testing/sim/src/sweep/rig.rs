@@ -309,6 +309,7 @@ impl<D: Device> Rig<D> {
                 | LogEvent::Loaded(_)
                 | LogEvent::ReadRoom
                 | LogEvent::LogStartMoved
+                | LogEvent::JobsAged(_)
                 | LogEvent::Damaged { .. }
                 | LogEvent::FileLost(_)
                 | LogEvent::Resumed => {}

@@ -8,7 +8,7 @@ use corelog_protocol::access::Operation;
 use corelog_protocol::ids::{Offset, PartitionId};
 use corelog_protocol::message::{
     CleanupPolicy, OffsetsAnswer, QueueConfigure, QueueDescribe, QueueReply, QueueRequest,
-    QueueSettings, QueueStatus,
+    QueueSettings, QueueStatus, default_dead_letter_topic,
 };
 
 use crate::translate::coordinator::{GroupFailure, WRONG_REPLY};
@@ -50,7 +50,13 @@ pub fn describe(partition: PartitionId, group: &str) -> QueueRequest {
 /// A request that creates the group's queue at the beginning of a partition, unless the queue exists.
 pub fn creation(partition: PartitionId, group: &str, settings: &QueueSettings) -> QueueConfigure {
     let settings = Some(settings.clone());
-    QueueConfigure { partition, queue: group.into(), settings, ..QueueConfigure::default() }
+    QueueConfigure {
+        partition,
+        queue: group.into(),
+        settings,
+        defers_rights: true,
+        ..QueueConfigure::default()
+    }
 }
 
 /// Creates the group's queue in a topic, unless partition 0 already has it. Returns the settings of partition 0's
@@ -92,7 +98,8 @@ pub async fn ensure_queues(
     let starts = find_starts(broker, &partitions, reset.unwrap_or(OffsetReset::Latest)).await?;
 
     // As in Kafka, a released record is due again immediately.
-    let settings = QueueSettings { backoff_ms: 0, ..QueueSettings::default() };
+    let dead_letter_topic = default_dead_letter_topic(&topic.name);
+    let settings = QueueSettings { backoff_ms: 0, dead_letter_topic, ..QueueSettings::default() };
     let mut creations = partitions.into_iter().zip(starts).map(|(partition, start)| {
         QueueRequest::Configure(QueueConfigure { start, ..creation(partition, group, &settings) })
     });

@@ -424,6 +424,15 @@ impl QueuesHandler<'_> {
         Ok(journal_end)
     }
 
+    /// Loads and runs a partition's queues, even if they have no workers, because retention waits for them.
+    pub fn on_jobs_aged(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
+        let Some(leadership) = self.follow_leadership(cx, partition) else { return };
+        let Queues { hosted, schedule, .. } = &mut *self.queues;
+        let lane = &mut self.lanes[leadership.lane];
+        load(hosted, schedule, cx, lane, partition, leadership, &Account::Reserve);
+        self.queues.wake(partition, cx.now.monotonic);
+    }
+
     /// Cancels the waiting requests of these callers. Their acknowledgments stay applied, and their leases are
     /// released.
     pub fn cancel(&mut self, cx: &mut Cx<'_>, callers: Callers) {
@@ -487,6 +496,7 @@ impl QueuesHandler<'_> {
         // Append the journal last, so that one batch holds both the acknowledgments and the new leases.
         hosted.host.advance(cx, self.connections, lane);
         if let Some(mut handler) = hosted.handler(cx, lane) {
+            handler.free_aged(cx, lane);
             follow_up.changes.extend(handler.free_finished(cx, lane));
         }
         if is_damaged {

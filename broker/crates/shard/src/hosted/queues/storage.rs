@@ -1,5 +1,5 @@
 //! Frees the space of finished jobs in a topic with the `queue` policy. The rules are in
-//! `corelog_coordinator::queue::Removal`.
+//! `corelog_coordinator::queue::Removal`. In any other topic, keeps retention by age from deleting unfinished jobs.
 //!
 //! A queue is created in a new partition only when one of the queue's workers contacts that partition. Until then, the
 //! partition must keep its records. The leader of partition 0, which has every queue, therefore keeps a digest of the
@@ -9,15 +9,19 @@
 //! With a cluster key, the metadata also stores a keyed hash (a mark) of each name. A partition uses the marks to tell
 //! whether a queue is a real copy or was invented by a reader.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use corelog_api::refusal::{QUEUE_CREATION_DENIED, RECOVERING};
 use corelog_api::{Refusal, Rights, Subject};
 use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::{Change, Topic};
 use corelog_protocol::access::Operation;
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::message::CleanupPolicy;
+use corelog_protocol::ids::Offset;
+use corelog_protocol::message::{CleanupPolicy, is_redrive_queue};
 
-use super::partition::{PartitionQueues, PartitionQueuesHandler};
+use super::partition::{ActiveQueue, PartitionQueues, PartitionQueuesHandler};
 use crate::Cx;
 use crate::lanes::lane::Lane;
 
@@ -81,6 +85,11 @@ fn digest_of(cx: &Cx<'_>, sorted_names: &[&str]) -> u32 {
     digest.max(1)
 }
 
+/// The names of the queues, without those that only track redrives.
+fn job_queue_names(queues: &BTreeMap<Arc<str>, ActiveQueue>) -> Vec<&str> {
+    queues.keys().map(|name| &**name).filter(|name| !is_redrive_queue(name)).collect()
+}
+
 fn mark_of(cx: &Cx<'_>, name: &str) -> Option<u64> {
     keyed_hash(cx, b"queue", name)?.first_chunk().copied().map(u64::from_le_bytes)
 }
@@ -125,6 +134,8 @@ impl Storage {
         let now = cx.now.monotonic;
         let is_cleared = now < self.creation_until || names.is_empty();
         let (names, digest) = if is_cleared { (&[][..], 0) } else { (names, digest) };
+        // Only the policy `queue` restricts who may copy a queue.
+        let names = if topic.settings.cleanup.policy == CleanupPolicy::Queue { names } else { &[] };
         let lacks_marks = topic.queue_marks.is_empty()
             && names.first().is_some_and(|name| mark_of(cx, name).is_some());
         if !self.is_request_due(digest, topic.queues_digest, lacks_marks, now) {
@@ -155,14 +166,41 @@ impl Storage {
 }
 
 impl PartitionQueuesHandler<'_> {
+    /// Lets the log remove the records that are past their retention, up to the first unfinished job. Call this after
+    /// appending the journal.
+    pub fn free_aged(&mut self, cx: &Cx<'_>, lane: &mut Lane) {
+        let partition = self.context.partition;
+        let Some(topic) = cx.view.state().stored_topic_of(partition) else { return };
+        let aged_end = lane.log().aged_end(partition).unwrap_or_default();
+        // A topic with the policy `queue` has a retention only if its jobs are meant to expire.
+        let keeps_jobs = topic.settings.cleanup.policy != CleanupPolicy::Queue;
+
+        // An added partition gets its queues from their workers. Until then, all its records are unfinished jobs.
+        self.state.awaits_queue = keeps_jobs
+            && self.context.readable.start < aged_end
+            && ![0, digest_of(cx, &job_queue_names(&self.state.queues))]
+                .contains(&topic.queues_digest);
+
+        let mut end = if self.state.awaits_queue { Offset(0) } else { aged_end };
+        for (name, active) in &mut self.state.queues {
+            let first = active.queue.first_unfinished();
+            active.problems.holds_retention =
+                keeps_jobs && first < aged_end && !is_redrive_queue(name);
+            if active.problems.holds_retention {
+                end = end.min(first);
+            }
+        }
+        if self.context.journal.backlog() == 0 {
+            lane.log_mut().delete_before_at_next_tick(partition, end);
+        }
+    }
+
     /// Lets the log remove the records that all queues have finished. Call this after appending the journal. Returns a
     /// metadata change if the digest of the topic's queues is out of date.
     pub fn free_finished(&mut self, cx: &Cx<'_>, lane: &mut Lane) -> Option<Change> {
         let partition = self.context.partition;
         let topic = cx.view.state().topic_of(partition)?;
-        if topic.settings.cleanup.policy != CleanupPolicy::Queue
-            || self.context.journal.backlog() > 0
-        {
+        if self.context.journal.backlog() > 0 {
             return None;
         }
 
@@ -171,10 +209,11 @@ impl PartitionQueuesHandler<'_> {
             lane.log_mut().on_jobs_removed(partition, std::mem::take(&mut storage.removed_jobs));
         }
 
-        let names: Vec<&str> = queues.keys().map(|name| &**name).collect();
+        let names = job_queue_names(queues);
         let digest = digest_of(cx, &names);
         let is_first = topic.index_of(partition) == Some(0);
-        if is_first || digest == topic.queues_digest {
+        let removes_finished = topic.settings.cleanup.policy == CleanupPolicy::Queue;
+        if removes_finished && (is_first || digest == topic.queues_digest) {
             let queues = || queues.values().map(|active| &active.queue);
             if let Some(log_start) = removal.advance_log_start(&self.context, queues()) {
                 lane.log_mut().delete_before_at_next_tick(partition, log_start);

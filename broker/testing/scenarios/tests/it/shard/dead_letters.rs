@@ -2,13 +2,14 @@
 //! only later.
 
 use corelog_base::io::time::Nanos;
+use corelog_health::report::Fault;
 use corelog_protocol::ErrorCode;
 use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
-    AckAction, CleanupPolicy, ConfigChange, QueueAck, QueueConfigure, QueueDescribe,
-    QueueDescribeReply, QueueFetch, QueueFetchReply, QueueSettings, Status, StatusReply,
-    TopicAlter, TopicChanges,
+    AckAction, CleanupPolicy, ConfigChange, Offsets, OffsetsQuery, OffsetsReply, QueueAck,
+    QueueConfigure, QueueDescribe, QueueDescribeReply, QueueFetch, QueueFetchReply, QueueSettings,
+    Status, StatusReply, TopicAlter, TopicChanges,
 };
 use corelog_sim::scene::{Client, World, batch, topic_create};
 
@@ -203,4 +204,58 @@ fn existing_queue_reaches_a_new_partition_that_its_dead_letter_topic_cannot_serv
             FrameKind::QueueDescribeReply
         );
     }
+}
+
+#[test]
+fn retention_waits_for_an_unfinished_job_even_if_no_worker_runs() {
+    let mut scene = Scene::new();
+    scene.configure("", false);
+    scene.alter_topic("orders", |changes| changes.retention_ms = Some(60_000));
+    let log_start = |scene: &mut Scene| {
+        let query = Offsets { partitions: vec![OffsetsQuery::bounds(scene.partitions[0])] };
+        let reply = scene.world.call(scene.client, 1, &query);
+        OffsetsReply::decode(&reply.control).unwrap().partitions[0].log_start.0
+    };
+    let holds_retention = |scene: &mut Scene| {
+        scene
+            .world
+            .consumer_faults()
+            .iter()
+            .any(|fault| matches!(fault, Fault::QueueHoldsRetention { .. }))
+    };
+
+    scene.world.crash_and_restart(1);
+    scene.world.pass(Nanos::from_secs(120));
+    scene.client = scene.world.client(0);
+    assert!(holds_retention(&mut scene));
+    assert_eq!(log_start(&mut scene), 0);
+
+    scene.reject_both_jobs();
+    scene.world.pass(Nanos::from_secs(5));
+    assert!(!holds_retention(&mut scene));
+    assert_eq!(log_start(&mut scene), 1);
+}
+
+#[test]
+fn retention_waits_for_a_queue_that_has_not_reached_an_added_partition() {
+    let mut scene = Scene::new();
+    scene.configure("", false);
+    scene.reject_both_jobs();
+    scene.alter_topic("orders", |changes| {
+        (changes.partitions, changes.retention_ms) = (Some(3), Some(60_000))
+    });
+    let added = scene.world.describe(scene.client, "orders").places[2].partition;
+    scene.world.commit(scene.client, added, &batch("job", 1));
+    scene.world.pass(Nanos::from_secs(120));
+    assert!(matches!(
+        scene.world.consumer_faults()[..],
+        [Fault::QueueHoldsRetention { index: 2, .. }]
+    ));
+
+    // This fails if the job is gone.
+    scene.partitions = vec![added];
+    scene.configure("", false);
+    scene.reject_both_jobs();
+    scene.world.pass(Nanos::from_secs(5));
+    assert_eq!(scene.world.consumer_faults(), []);
 }

@@ -449,6 +449,29 @@ fn later_partition_has_a_lag_before_any_member_has_fetched_it() {
 }
 
 #[test]
+fn record_that_reaches_the_delivery_limit_becomes_a_dead_letter_by_default() {
+    let mut scene = Scene::from_earliest();
+    let mut session = scene.session("a", 4);
+    scene.fetch(&mut session);
+    assert_eq!(scene.answer(&mut session, &[(0, ACCEPT), (1, RELEASE), (2, ACCEPT)]), NONE);
+    for delivery in 2..=5 {
+        assert_eq!(scene.fetch(&mut session), [(1, delivery)]);
+        assert_eq!(scene.answer(&mut session, &[(1, RELEASE)]), NONE);
+    }
+
+    scene.cluster.pass(Nanos::from_secs(2));
+    let letters =
+        scene.call(session.broker, &MetadataRequest { topics: None, ..Default::default() }).topics;
+    assert!(letters.iter().any(|topic| topic.name.as_deref() == Some("t.dead")));
+    assert_eq!(
+        (0..2)
+            .map(|shard| scene.cluster.counter(session.broker, shard, "queue_dead_letters"))
+            .sum::<u64>(),
+        1
+    );
+}
+
+#[test]
 fn dead_letter_topic_without_a_partition_in_each_lane_is_refused() {
     const TOPIC: &str = "errors.deadletterqueue.topic.name";
     let mut scene = Scene::new();
