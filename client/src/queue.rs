@@ -10,7 +10,7 @@ use std::time::Duration;
 
 pub use corelog_protocol::message::{
     LeaseEnd, PendingState, QueueHeader, QueuePending, QueueRecord, QueueSettings, QueueStatus,
-    queue_headers as headers,
+    default_dead_letter_topic, queue_headers as headers,
 };
 
 pub use crate::engine::{Ack, QueueConfig, QueueError, Receipt};

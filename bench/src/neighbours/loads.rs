@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use corelog_kafka::message::*;
-use corelog_protocol::batch::{Compression, HEADERS_PER_RECORD_MAX, Header};
+use corelog_protocol::batch::{Compression, Header};
 use corelog_protocol::compression::pack_batch;
 use corelog_rig::kafka::{Call, Connection};
 use corelog_rig::report::{megabytes, thousands};
@@ -172,7 +172,7 @@ impl Loads {
             Load::Bulk => produce(kafka::batch_of(1_000, &RECORD, &[])?.finish()),
             Load::LargeRecords => produce(kafka::batch_of(1, &vec![7; 10_000_000], &[])?.finish()),
             Load::Batches => {
-                let headers = [Header { name: "", value: None }; HEADERS_PER_RECORD_MAX];
+                let headers = [Header { name: "", value: None }; 256];
                 let plain = kafka::batch_of(31_250, &[], &headers)?.take(Vec::new());
                 produce(&pack_batch(Compression::Zstd, plain))
             }

@@ -145,6 +145,8 @@ results! {
         /// The dead letters that are too large to be sent back.
         too_large: Vec<String> =
             redriven.too_large.iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect(),
+        /// The number of dead letters that were left out because they came from an earlier topic of the same name.
+        of_earlier_topics: u64 = redriven.of_earlier_topics,
     }
 }
 
@@ -472,6 +474,10 @@ input! {
         /// Send back only jobs whose reason contains this text.
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
+        /// Also send back the jobs of earlier topics that had the same name.
+        #[arg(long)]
+        #[serde(default)]
+        earlier_topics: bool,
     }
 }
 
@@ -485,11 +491,16 @@ impl Operation for RedriveJobs {
         chosen.since_ms = self.since.map(|time| time.ms);
         chosen.until_ms = self.until.map(|time| time.ms);
         chosen.reason = self.reason.clone();
+        chosen.earlier_topics = self.earlier_topics;
         let redriven = session.admin.redrive(&self.name.topic, &self.name.queue, &chosen);
         Ok(Redriven::of(&redriven.map_err(failure_of_whole_queue)?))
     }
 
-    fn check_complete(&self, Redriven { redriven, too_large }: &Redriven) -> Result<()> {
+    fn check_complete(
+        &self,
+        Redriven { redriven, too_large, of_earlier_topics }: &Redriven,
+    ) -> Result<()> {
+        let has_condition = self.since.is_some() || self.until.is_some() || self.reason.is_some();
         match too_large.first() {
             Some(first) => Err(ErrorKind::Refused.error(
                 format!(
@@ -497,6 +508,14 @@ impl Operation for RedriveJobs {
                     too_large.len()
                 ),
                 "read them with `corelog consume`, and send their jobs again",
+            )),
+            None if *redriven == 0 && *of_earlier_topics > 0 => Err(ErrorKind::Refused.error(
+                "the dead letters came from an earlier topic of this name",
+                "to send them to this topic anyway, add `--earlier-topics`",
+            )),
+            None if *redriven == 0 && has_condition => Err(ErrorKind::NotFound.error(
+                "no dead letter meets the conditions, apart from any that were sent back before",
+                "see the dead letters with `corelog consume TOPIC.dead --with partition,offset,headers`",
             )),
             None if *redriven < self.letters.len() as u64 => Err(ErrorKind::NotFound.error(
                 "some of these are not dead letters of this queue, or were sent back before",

@@ -179,9 +179,6 @@ pub fn objective(text: &str) -> Result<Duration, String> {
 /// Parses `NAME=VALUE`.
 pub fn header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
-        Some((name, _)) if name.len() > 255 => {
-            Err("a header name can have at most 255 bytes".into())
-        }
         Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
         None => Err("use NAME=VALUE".into()),
     }

@@ -1,6 +1,7 @@
 //! `corelog cluster`: shows brokers and lanes, and runs cluster operations.
 
 pub mod erase;
+mod erased_copies;
 pub mod healing;
 mod health;
 mod plan;
@@ -81,7 +82,7 @@ pub fn run(context: &Context, output: &mut Output, command: ClusterCommand) -> R
         }
         ClusterCommand::Erase { lanes, how, yes } => {
             let lanes = lanes.into_iter().map(LaneId).collect();
-            return cluster.erase_lanes(lanes, &how, yes);
+            return cluster.erase_lanes(&session, lanes, &how, yes);
         }
         ClusterCommand::Upgrade { how } => {
             let status = cluster.admin.cluster()?;

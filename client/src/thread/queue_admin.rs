@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use corelog_protocol::message::{
     EditAction, QUEUE_RECORDS_MAX, QueueConfigure, QueueDelete, QueueDescribe, QueueEdit,
-    QueuePending, QueueReply, QueueRequest, QueueSettings, QueueStatus,
+    QueuePending, QueueReply, QueueRequest, QueueSettings, QueueStatus, is_redrive_queue,
 };
 
 use super::async_admin::AsyncAdmin;
@@ -84,7 +84,7 @@ impl AsyncAdmin {
     pub async fn list_queues(&self, topic: &str) -> Result<Vec<String>, Error> {
         let all =
             self.ask_status(topic, 0, QueueRequest::Describe(QueueDescribe::default())).await?;
-        Ok(all.into_iter().map(|it| it.queue).collect())
+        Ok(all.into_iter().map(|it| it.queue).filter(|name| !is_redrive_queue(name)).collect())
     }
 
     /// Returns a queue's status in each partition. Each status lists the partition's oldest unfinished records.

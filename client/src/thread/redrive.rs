@@ -3,12 +3,12 @@
 //! A redrive reads the dead-letter topic through a helper queue named `redrive-…`, which tracks the dead letters that
 //! have already been sent back. The redrive accepts each dead letter that it has sent back. It also accepts dead
 //! letters that match the selection but came from another queue. It releases all others, so that the next redrive sees
-//! them again.
+//! them again. The helper queue is not listed, and its jobs cannot be canceled.
 
-use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, REASON, TRUNCATED};
+use corelog_protocol::message::queue_headers::{ONLY_QUEUE, ORIGIN, REASON, TOPIC_ID, TRUNCATED};
 use corelog_protocol::message::{
-    AckAction, HIDDEN_TOPIC, QueueAck, QueueFetch, QueueRecord, QueueReply, QueueRequest,
-    QueueSettings,
+    AckAction, HIDDEN_TOPIC, QueueAck, QueueConfigure, QueueFetch, QueueRecord, QueueReply,
+    QueueRequest, QueueSettings,
 };
 
 use super::async_admin::AsyncAdmin;
@@ -16,7 +16,7 @@ use super::async_client::AsyncProducer;
 use crate::engine::{AdminReply, AdminRequest, QueueConfig};
 use crate::error::WRONG_KIND;
 use crate::{
-    CleanupPolicy, Durability, Error, ErrorCode, Header, Offset, Position, Record, Refusal,
+    CleanupPolicy, Durability, Error, ErrorCode, Header, Offset, Position, Record, Refusal, TopicId,
 };
 
 /// Dead letters that a redrive leases at a time.
@@ -43,6 +43,8 @@ pub struct DeadLetters {
     pub until_ms: Option<i64>,
     /// Matches if the `corelog-reason` header contains this text.
     pub reason: Option<String>,
+    /// Whether to include the jobs of earlier topics that had the same name.
+    pub earlier_topics: bool,
 }
 
 /// The outcome of [`AsyncAdmin::redrive`].
@@ -54,6 +56,38 @@ pub struct Redriven {
     /// Partitions and offsets of selected dead letters that were not sent back, because they are truncated or too large
     /// for a batch.
     pub too_large: Vec<(u32, Offset)>,
+    /// Number of dead letters that were left out because they came from an earlier topic of the same name.
+    pub of_earlier_topics: u64,
+}
+
+/// The queue that gets its dead letters back.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    topic: &'a str,
+    topic_id: TopicId,
+    queue: &'a str,
+}
+
+/// Where a dead letter of the target's queue came from.
+struct Origin {
+    partition: Option<u32>,
+    is_earlier_topic: bool,
+}
+
+impl Target<'_> {
+    /// Returns `None` for a record that some other queue has written.
+    fn origin_of(self, letter: &QueueRecord) -> Option<Origin> {
+        let [topic, queue, partition, _] =
+            letter.header(ORIGIN)?.split('/').collect::<Vec<_>>()[..]
+        else {
+            return None;
+        };
+        // A topic keeps its id when it is undeleted under another name. A letter without an id goes by the name.
+        let has_id = letter.header(TOPIC_ID).map(|id| id.parse() == Ok(self.topic_id.0));
+        let origin =
+            Origin { partition: partition.parse().ok(), is_earlier_topic: has_id == Some(false) };
+        (queue == self.queue && (topic == self.topic || has_id == Some(true))).then_some(origin)
+    }
 }
 
 impl DeadLetters {
@@ -110,10 +144,10 @@ impl AsyncAdmin {
         let name = format!("redrive-{:08x}", crc32c::crc32c(format!("{topic}/{queue}").as_bytes()));
         let settings = QueueSettings { deliveries_max: 0, ..QueueSettings::default() };
         let letters = QueueConfig { settings, ..QueueConfig::named(&dead, &name) };
+        let target = Target { topic, topic_id: self.describe_topic(topic).await?.id, queue };
         let mut redriven = Redriven::default();
         for partition in 0..partitions {
-            self.redrive_partition(&letters, partition, chosen, (topic, queue), &mut redriven)
-                .await?;
+            self.redrive_partition(&letters, partition, chosen, target, &mut redriven).await?;
         }
         Ok(redriven)
     }
@@ -123,11 +157,19 @@ impl AsyncAdmin {
         letters: &QueueConfig,
         partition: u32,
         chosen: &DeadLetters,
-        (topic, queue): (&str, &str),
+        target: Target<'_>,
         redriven: &mut Redriven,
     ) -> Result<(), Error> {
-        self.ask_status(&letters.topic, partition, QueueRequest::Configure(letters.creation()))
-            .await?;
+        let configure =
+            |request| self.ask_status(&letters.topic, partition, QueueRequest::Configure(request));
+        // If the helper queue has dropped letters without a redrive, start it over. Repeating jobs is the lesser harm.
+        if configure(letters.creation())
+            .await?
+            .iter()
+            .any(|status| status.canceled + status.rejected > 0)
+        {
+            configure(QueueConfigure { restart: true, ..letters.creation() }).await?;
+        }
         // Earlier calls may have released dead letters. Make those letters due now, so that they are delivered before
         // any letter at or beyond `end`, where this call stops.
         self.release_jobs(&letters.topic, &letters.queue, partition, Offset(0)..Offset(u64::MAX))
@@ -144,9 +186,14 @@ impl AsyncAdmin {
                 *bound = offsets.found.min(end);
             }
         }
-        let is_chosen = |letter: &QueueRecord| {
+        let matches = |letter: &QueueRecord| {
             in_time.contains(&letter.offset) && chosen.includes(partition, letter)
         };
+        let is_left_out = |letter: &QueueRecord| {
+            !chosen.earlier_topics
+                && target.origin_of(letter).is_some_and(|origin| origin.is_earlier_topic)
+        };
+        let is_chosen = |letter: &QueueRecord| matches(letter) && !is_left_out(letter);
         let (mut acks, mut records_max) = (Vec::new(), REDRIVE_RECORDS);
         while records_max > 0 || !acks.is_empty() {
             let fetch = QueueFetch {
@@ -161,7 +208,10 @@ impl AsyncAdmin {
                 return Err(WRONG_KIND);
             };
             let to_send: Vec<_> = reply.records.iter().filter(|letter| is_chosen(letter)).collect();
-            let (count, unsent) = self.send_back(&to_send, topic, queue).await?;
+            let (count, unsent) = self.send_back(&to_send, target).await?;
+            let left_out =
+                reply.records.iter().filter(|letter| matches(letter) && is_left_out(letter));
+            redriven.of_earlier_topics += left_out.count() as u64;
             redriven.count += count;
             redriven.too_large.extend(unsent.iter().map(|offset| (partition, *offset)));
             if !reply.more || reply.records.iter().any(|letter| letter.offset >= end) {
@@ -192,16 +242,13 @@ impl AsyncAdmin {
     async fn send_back(
         &self,
         letters: &[&QueueRecord],
-        topic: &str,
-        queue: &str,
+        target: Target<'_>,
     ) -> Result<(u64, Vec<Offset>), Error> {
-        let (producer, prefix) = (AsyncProducer::new(&self.inner), format!("{topic}/{queue}/"));
+        let Target { topic, queue, .. } = target;
+        let producer = AsyncProducer::new(&self.inner);
         let (mut sends, mut unsent) = (Vec::new(), Vec::new());
         for letter in letters {
-            let origin = letter
-                .header(ORIGIN)
-                .and_then(|origin| origin.strip_prefix(&prefix)?.split_once('/'));
-            let Some((partition, _)) = origin else { continue };
+            let Some(Origin { partition, .. }) = target.origin_of(letter) else { continue };
             if letter.header(TRUNCATED).is_some() {
                 unsent.push(letter.offset);
                 continue;
@@ -213,7 +260,7 @@ impl AsyncAdmin {
                 .timestamp_ms(letter.timestamp_ms)
                 .level(Durability::QuorumDurable);
             (record.partition, record.key, record.value) =
-                (partition.parse().ok(), letter.key.as_deref(), letter.value.as_deref());
+                (partition, letter.key.as_deref(), letter.value.as_deref());
             sends.push((letter.offset, producer.send(&record).await));
         }
 

@@ -44,9 +44,6 @@ pub enum PushError {
     /// The record's delta from the batch's first timestamp overflows 64 bits. Send the batch, then push the record
     /// again.
     TimestampSpread,
-    /// More headers than [`HEADERS_PER_RECORD_MAX`](super::HEADERS_PER_RECORD_MAX), or a name
-    /// longer than [`HEADER_NAME_BYTES_MAX`](super::HEADER_NAME_BYTES_MAX).
-    Headers,
 }
 
 impl BatchBuilder {
@@ -89,9 +86,6 @@ impl BatchBuilder {
 
     /// Adds a record. After an error the batch is unchanged.
     pub fn push(&mut self, record: &NewRecord<'_>) -> Result<(), PushError> {
-        if !record.headers_are_in_bounds() {
-            return Err(PushError::Headers);
-        }
         let first = self.header.record_count == 0;
         let base_timestamp = if first { record.timestamp } else { self.header.base_timestamp };
         let Some(delta) = record.timestamp.checked_sub(base_timestamp) else {
@@ -172,7 +166,6 @@ impl fmt::Display for PushError {
             Self::TooLarge { bytes, bytes_max } => {
                 write!(f, "a batch with this record has {bytes} bytes, above {bytes_max}")
             }
-            Self::Headers => f.write_str("too many headers, or a name too long"),
             Self::TimestampSpread => f.write_str("timestamps too far apart for one batch"),
         }
     }

@@ -39,9 +39,6 @@ pub use header::{
     highest_timestamp, set_append_time, set_max_timestamp, set_producer,
 };
 pub use marker::{MARKER_BYTES, TransactionOutcome};
-pub use record::{
-    HEADER_NAME_BYTES_MAX, HEADERS_PER_RECORD_MAX, Header, Headers, NewRecord, Record,
-    record_bytes_max,
-};
+pub use record::{Header, Headers, NewRecord, Record, record_bytes_max};
 pub use varint::{put_varint, take_varint};
 pub use view::{BatchView, RecordCursor, Records};

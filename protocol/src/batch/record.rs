@@ -17,19 +17,13 @@ use super::varint::{
 };
 use crate::ids::ProducerId;
 
-/// Maximum number of headers of a [`NewRecord`].
-pub const HEADERS_PER_RECORD_MAX: usize = 256;
-
-/// Maximum length of a header's name in a [`NewRecord`].
-pub const HEADER_NAME_BYTES_MAX: usize = 255;
-
 /// The length -1, zigzag-encoded.
 const NULL: u8 = 1;
 
 /// A header of a record: a name and an optional value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header<'a> {
-    /// Names may repeat. In a new record, a name is limited to [`HEADER_NAME_BYTES_MAX`].
+    /// Names may repeat.
     pub name: &'a str,
     /// `None` is null, which differs from an empty value.
     pub value: Option<&'a [u8]>,
@@ -44,7 +38,7 @@ pub struct NewRecord<'a> {
     pub key: Option<&'a [u8]>,
     /// `None` is null, which differs from an empty value. With a key, null is a tombstone in a compacted topic.
     pub value: Option<&'a [u8]>,
-    /// The headers, in order. At most [`HEADERS_PER_RECORD_MAX`].
+    /// The headers, in order.
     pub headers: &'a [Header<'a>],
 }
 
@@ -106,11 +100,6 @@ fn nullable_bytes(bytes: Option<&[u8]>) -> usize {
 }
 
 impl NewRecord<'_> {
-    pub(crate) fn headers_are_in_bounds(&self) -> bool {
-        self.headers.len() <= HEADERS_PER_RECORD_MAX
-            && self.headers.iter().all(|header| header.name.len() <= HEADER_NAME_BYTES_MAX)
-    }
-
     /// Returns the encoded length twice: first without the length field, then with it.
     #[inline]
     pub(crate) fn encoded_bytes(&self, timestamp_delta: i64, offset_delta: u32) -> (usize, usize) {

@@ -96,13 +96,6 @@ fn rejected_record_leaves_the_batch_unchanged() {
         assert_eq!(builder.push(&record), Err(error));
         assert_eq!(builder.finish(), before);
     }
-    let long_name = "x".repeat(HEADER_NAME_BYTES_MAX + 1);
-    let headers = [Header { name: &long_name, value: None }];
-    let refused = NewRecord { headers: &headers, ..NewRecord::default() };
-    assert_eq!(builder.push(&refused), Err(PushError::Headers));
-    let headers = [Header { name: "", value: None }; HEADERS_PER_RECORD_MAX + 1];
-    let refused = NewRecord { headers: &headers, ..NewRecord::default() };
-    assert_eq!(builder.push(&refused), Err(PushError::Headers));
 
     // Five more bytes just fit. Then the batch has the maximum number of records.
     builder.push(&record(0, &[1; 5])).unwrap();
@@ -242,7 +235,7 @@ fn record_headers_need_utf8_names_and_must_all_be_there() {
     assert_eq!(checked, Err(BatchError::Record { index: 0, fault }));
 
     // The record announces 257 headers, and has 256.
-    let headers = [Header { name: "", value: None }; HEADERS_PER_RECORD_MAX];
+    let headers = [Header { name: "", value: None }; 256];
     let mut builder = BatchBuilder::new(1000, 1);
     builder.push(&NewRecord { headers: &headers, ..NewRecord::default() }).unwrap();
     let mut bytes = builder.finish().to_vec();

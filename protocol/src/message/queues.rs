@@ -8,9 +8,9 @@ use std::fmt;
 use flatbuffers::{FlatBufferBuilder, UnionWIPOffset, WIPOffset};
 
 use super::fields::{Field, Mirror, messages, tables};
-use super::{TOPIC_NAME_BYTES_MAX, 
-    GROUP_NAME_BYTES_MAX, QueueRequest, TABLES_MAX, check, check_topic_name, message,
-    read_root_within, sealed,
+use super::{
+    GROUP_NAME_BYTES_MAX, QueueRequest, TABLES_MAX, TOPIC_NAME_BYTES_MAX, check, check_topic_name,
+    message, read_root_within, sealed,
 };
 use crate::batch::{Header, Record};
 use crate::generated::queues as wire;
@@ -50,6 +50,8 @@ pub mod queue_headers {
     pub const ONLY_QUEUE: &str = "corelog-only-queue";
     /// In a dead letter, holds the `topic/queue/partition/offset` of the original record.
     pub const ORIGIN: &str = "corelog-origin";
+    /// In a dead letter, holds the id of the original record's topic, since a later topic may have the same name.
+    pub const TOPIC_ID: &str = "corelog-topic-id";
     /// In a dead letter, holds the reason why the queue gave up on the record.
     pub const REASON: &str = "corelog-reason";
     /// In a dead letter, holds the number of times that the record was delivered.
@@ -77,7 +79,8 @@ pub fn default_dead_letter_topic(topic: &str) -> String {
 /// Whether a queue with this name keeps track of the dead letters that a redrive has sent back.
 #[must_use]
 pub fn is_redrive_queue(name: &str) -> bool {
-    name.strip_prefix("redrive-").is_some_and(|id| id.len() == 8 && id.bytes().all(|it| it.is_ascii_hexdigit()))
+    name.strip_prefix("redrive-")
+        .is_some_and(|id| id.len() == 8 && id.bytes().all(|it| it.is_ascii_hexdigit()))
 }
 
 /// A worker's acknowledgment of a leased record. The values 1 to 4 match Kafka's.

@@ -15,7 +15,7 @@ use corelog::{
 };
 use corelog_protocol::message::PROTECTED_CONFIG;
 pub use deletion::{DeleteTopic, DeletionTarget, TopicDeletion, UndeleteTopic};
-pub use moves::check_dead_letters;
+pub use moves::{check_dead_letters, takes_dead_letters};
 pub use removal::{ProtectTopic, TrimTopic, Trimmed, UnprotectTopic};
 pub use settings::{AlterTopic, CreateTopic, Created};
 

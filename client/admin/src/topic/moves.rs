@@ -45,7 +45,9 @@ pub fn check_dead_letters(admin: &Admin, moves: &[PartitionMove]) -> Result<()> 
             described => described?,
         };
         let jobs = admin.describe_topic(&topic)?;
-        if !grows(&dead_letters) && !lanes_after(&jobs).is_subset(&lanes_after(&dead_letters)) {
+        if !takes_dead_letters(&dead_letters)
+            && !lanes_after(&jobs).is_subset(&lanes_after(&dead_letters))
+        {
             return Err(ErrorKind::Refused.error(
                 format!(
                     "queue {name} of topic {topic} needs a partition of its dead-letter topic {dead_letter_topic} in each \
@@ -63,8 +65,8 @@ pub fn check_dead_letters(admin: &Admin, moves: &[PartitionMove]) -> Result<()> 
 
 const GROWS_CONFIG: &str = "errors.deadletterqueue.group.enable";
 
-/// Whether the brokers add partitions to this dead-letter topic by themselves.
-fn grows(topic: &TopicInfo) -> bool {
+/// Whether a topic is declared to be a dead-letter topic, so that the brokers add partitions to it by themselves.
+pub fn takes_dead_letters(topic: &TopicInfo) -> bool {
     let is_declared = topic.configs.iter().any(|it| it.name == GROWS_CONFIG && it.value == "true");
     let policy = topic.settings.cleanup.policy;
     (topic.name.ends_with(".dead") || is_declared) && !CleanupPolicy::compacts(policy)

@@ -1,16 +1,19 @@
 //! `corelog topic delete --erase` and `corelog cluster erase`: removes the data of deleted topics from all files.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use corelog::bucket::BucketState;
 use corelog::cluster::Operation;
-use corelog::{BrokerId, LaneId};
+use corelog::queue::default_dead_letter_topic;
+use corelog::{Admin, BrokerId, DeletedTopicSummary, LaneId};
 use corelog_admin::cluster::previews::erasure;
 use corelog_admin::topic::{DeleteTopic, DeletionTarget};
 use corelog_admin::units::{self, millis};
-use corelog_admin::{Change, Preview};
+use corelog_admin::{Change, Preview, Session};
 use serde_json::json;
 
+use super::erased_copies::{Origin, dead_letter_topics};
 use super::{Cluster, brokers_text, listed};
 use crate::arguments::OperationOptions;
 use crate::failure::{Exit, Failure, Result, of_topic};
@@ -24,7 +27,7 @@ const GRACE_PERIOD_VERSION: u16 = 5;
 const CONTINUE: &str = "the erasure continues automatically once all replicas are running and no cleaner is \
     paused; `corelog cluster status --all` shows it";
 
-/// Purges a live or deleted topic, and erases its lanes.
+/// Purges a live or deleted topic with its dead letters, and erases their lanes.
 pub fn delete(
     Runner { context, output }: Runner<'_>,
     options: &Guarded<DeleteTopic>,
@@ -43,13 +46,32 @@ pub fn delete(
             }
             _ => failure,
         })?;
-    let mut lanes: Vec<LaneId> = match target {
+    let own_letters = default_dead_letter_topic(topic);
+    let mut named = BTreeSet::from([own_letters.clone()]);
+    let id = match &target {
         DeletionTarget::Live(info) => {
-            info.places.iter().map(|place| place.lane).chain(admin.other_lanes(topic)?).collect()
+            for queue in admin.list_queues(topic)? {
+                named.insert(admin.queue_settings(topic, &queue)?.dead_letter_topic);
+            }
+            info.id
         }
-        // A deleted topic cannot be described. Erasing a lane that never had the topic does no harm.
-        DeletionTarget::Deleted(_) => admin.cluster()?.lanes.iter().map(|lane| lane.lane).collect(),
+        DeletionTarget::Deleted(deleted) => deleted.id,
     };
+    let is_erased = |origin: &Origin<'_>| origin.id.map_or(origin.name == topic, |of| of == id);
+    let copies = dead_letter_topics(&session, &named, is_erased)?;
+
+    // A deleted topic can be neither described nor searched. Erasing a lane that never had the topic does no harm.
+    let mut deleted_copies = deleted_topics(admin)?;
+    deleted_copies.retain(|deleted| deleted.name == own_letters);
+    let mut lanes: Vec<LaneId> = Vec::new();
+    if matches!(target, DeletionTarget::Deleted(_)) || !deleted_copies.is_empty() {
+        lanes.extend(admin.cluster()?.lanes.iter().map(|lane| lane.lane));
+    } else {
+        for name in copies.iter().chain([topic]) {
+            lanes.extend(admin.describe_topic(name)?.places.iter().map(|place| place.lane));
+            lanes.extend(admin.other_lanes(name)?);
+        }
+    }
     lanes.sort();
     lanes.dedup();
 
@@ -59,7 +81,11 @@ pub fn delete(
     // the topic still exists.
     cluster.admin.check(&erase)?;
 
-    let preview = || Ok(erasure(delete.preview(&session)?, &admin.cluster()?, &lanes));
+    let copy_names = copies.iter().chain(deleted_copies.iter().map(|deleted| &deleted.name));
+    let preview = || {
+        let preview = with_dead_letters(delete.preview(&session)?, copy_names.clone().collect());
+        Ok(erasure(preview, &admin.cluster()?, &lanes))
+    };
     if options.dry_run {
         return print_preview(cluster.output, preview().map_err(failure)?);
     }
@@ -68,6 +94,11 @@ pub fn delete(
     let result = corelog_admin::Operation::run(&delete, &session);
     session.take_warnings().into_iter().for_each(|warning| cluster.output.warn(warning));
     result.map_err(failure)?;
+    // Search again, because the queues may have written dead letters until now.
+    for name in dead_letter_topics(&session, &named, is_erased)? {
+        admin.delete_and_purge_topic(&name)?;
+    }
+    admin.purge_deleted_topics(&Vec::from_iter(deleted_copies.iter().map(|deleted| deleted.id)))?;
     cluster.output.progress().say(format!(
         "purged topic {topic}; if this command is interrupted, run `corelog cluster erase \
          --lanes {}`",
@@ -76,11 +107,29 @@ pub fn delete(
     cluster.erase(&erase, PATIENCE, &format!("erased topic {topic} from all replicas"))
 }
 
+fn deleted_topics(admin: &Admin) -> Result<Vec<DeletedTopicSummary>> {
+    let has_grace_period = admin.cluster()?.cluster_version >= GRACE_PERIOD_VERSION;
+    Ok(if has_grace_period { admin.list_deleted_topics()? } else { Vec::new() })
+}
+
+fn with_dead_letters(preview: Preview, topics: Vec<&String>) -> Preview {
+    if topics.is_empty() {
+        return preview;
+    }
+    let names = units::listed("topic", topics.iter());
+    preview.loss(
+        topics.len() as u64,
+        "topics",
+        format!("Also erases the dead letters, by purging {names}."),
+    )
+}
+
 impl Cluster<'_> {
-    /// Erases purged topics from these lanes. If no lane is named, first purges all deleted topics, and then erases all
-    /// lanes.
+    /// Erases purged topics from these lanes. If no lane is named, first purges all deleted topics and their dead
+    /// letters, and then erases all lanes.
     pub fn erase_lanes(
         &mut self,
+        session: &Session,
         mut lanes: Vec<LaneId>,
         how: &OperationOptions,
         yes: Yes,
@@ -92,10 +141,7 @@ impl Cluster<'_> {
             false => format!("erased all purged topics from {}", listed("lane", &lanes)),
         };
         let status = self.admin.cluster()?;
-        let deleted = match status.cluster_version >= GRACE_PERIOD_VERSION {
-            true => self.admin.list_deleted_topics()?,
-            false => Vec::new(),
-        };
+        let deleted = deleted_topics(self.admin)?;
         let names = units::listed("topic", deleted.iter().map(|topic| &topic.name));
         let mut preview = Preview::default();
         let mut purged = Vec::new();
@@ -107,7 +153,17 @@ impl Cluster<'_> {
         } else if !deleted.is_empty() {
             self.output.warn(format!("the grace period of the deleted {names} continues: leave out --lanes to erase those too"));
         }
-        let preview = erasure(preview, &status, &lanes);
+        let mut copies = Vec::new();
+        if lanes.is_empty() {
+            let live = self.admin.list_topics()?;
+            let ids: BTreeSet<_> = live.iter().map(|topic| topic.id).collect();
+            let names: BTreeSet<_> = live.iter().map(|topic| topic.name.as_str()).collect();
+            let is_gone = |origin: &Origin<'_>| {
+                origin.id.map_or(!names.contains(origin.name), |id| !ids.contains(&id))
+            };
+            copies = dead_letter_topics(session, &BTreeSet::new(), is_gone)?;
+        }
+        let preview = erasure(with_dead_letters(preview, copies.iter().collect()), &status, &lanes);
 
         // Lanes that are already being erased keep their progress when the erasure is requested again.
         let erase = Operation::Erase { lanes };
@@ -117,6 +173,7 @@ impl Cluster<'_> {
         }
         yes.consent().check(|| Ok(preview))?;
         self.admin.purge_deleted_topics(&purged)?;
+        copies.iter().try_for_each(|name| self.admin.delete_and_purge_topic(name))?;
 
         if how.no_wait {
             self.warn_of_read_only_bucket();

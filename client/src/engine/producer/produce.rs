@@ -327,7 +327,6 @@ impl<T> Producer<T> {
                 builder.batch.push(record).map_err(|_| "too large")?;
                 Ok(builder)
             }
-            PushError::Headers => Err("too many headers"),
             PushError::Full | PushError::TimestampSpread => Err("does not fit into an empty batch"),
         }
     }

@@ -169,7 +169,6 @@ fn begin_batch(record: &OwnedRecord, bytes_max: usize) -> Result<BatchBuilder, E
     };
     match pushed {
         Ok(()) => Ok(builder),
-        Err(PushError::Headers) => Err(Error::InvalidRecord("too many headers")),
         Err(_) => Err(Error::InvalidRecord("larger than the largest batch")),
     }
 }

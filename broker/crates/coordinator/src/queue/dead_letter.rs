@@ -2,8 +2,9 @@
 
 use corelog_protocol::batch::{BatchBuilder, Compression, Header, NewRecord};
 use corelog_protocol::compression::{UNPACKED_BYTES_MAX, pack_batch};
+use corelog_protocol::ids::TopicId;
 use corelog_protocol::message::QueueRecord;
-use corelog_protocol::message::queue_headers::{DELIVERIES, ORIGIN, REASON, TRUNCATED};
+use corelog_protocol::message::queue_headers::{DELIVERIES, ORIGIN, REASON, TOPIC_ID, TRUNCATED};
 
 use super::record::Rejection;
 
@@ -22,6 +23,7 @@ impl DeadLetter<'_> {
     pub fn batch(
         &self,
         topic: &str,
+        topic_id: TopicId,
         partition: u32,
         plain_bytes_max: usize,
         bytes_max: usize,
@@ -29,9 +31,15 @@ impl DeadLetter<'_> {
         let Self { queue, record, reason, rejection } = *self;
         let origin = format!("{topic}/{queue}/{partition}/{}", record.offset);
         let deliveries = rejection.deliveries().to_string();
-        let added =
-            [(ORIGIN, &*origin), (REASON, reason), (DELIVERIES, &*deliveries), (TRUNCATED, "true")]
-                .map(|(name, text)| Header { name, value: Some(text.as_bytes()) });
+        let topic_id = topic_id.0.to_string();
+        let added = [
+            (ORIGIN, &*origin),
+            (REASON, reason),
+            (DELIVERIES, &*deliveries),
+            (TOPIC_ID, &*topic_id),
+            (TRUNCATED, "true"),
+        ]
+        .map(|(name, text)| Header { name, value: Some(text.as_bytes()) });
         let build = |key: Option<&[u8]>, value: Option<&[u8]>, headers: &[Header<'_>]| {
             let mut batch = BatchBuilder::new(UNPACKED_BYTES_MAX, 1);
             batch.push(&NewRecord { timestamp: record.timestamp_ms, key, value, headers }).ok()?;
@@ -40,12 +48,10 @@ impl DeadLetter<'_> {
 
         // Leave out the last of the added headers, because it marks a truncated copy.
         let headers: Vec<_> =
-            record.application_headers().chain(added.into_iter().take(3)).collect();
+            record.application_headers().chain(added.into_iter().take(4)).collect();
         let key = record.key.as_deref();
         let value = record.value.as_deref();
-        // The record may not have space for more headers.
-        let copy = build(key, value, &headers).or_else(|| build(key, value, &added));
-        if let Some(mut batch) = copy
+        if let Some(mut batch) = build(key, value, &headers)
             && rejection != Rejection::Oversized
         {
             if batch.len() > plain_bytes_max {
@@ -56,7 +62,7 @@ impl DeadLetter<'_> {
             }
         }
 
-        build(None, None, &added).expect("four short headers fit a batch")
+        build(None, None, &added).expect("five short headers fit a batch")
     }
 }
 
@@ -77,8 +83,13 @@ mod tests {
         for (value, bytes_max, fits) in cases {
             let record = QueueRecord { value: Some(value), ..QueueRecord::default() };
             let rejection = Rejection::Delivered { deliveries: 2 };
-            let batch = DeadLetter { queue: "q", record: &record, reason: "bad", rejection }
-                .batch("t", 3, 5_000, bytes_max);
+            let batch = DeadLetter { queue: "q", record: &record, reason: "bad", rejection }.batch(
+                "t",
+                TopicId(1),
+                3,
+                5_000,
+                bytes_max,
+            );
             assert!(batch.len() <= bytes_max);
             let plain = unpack_batch(&batch).unwrap();
             let copy = BatchView::parse(&plain).unwrap().records().next().unwrap().unwrap();

@@ -5,7 +5,7 @@ use std::time::Instant;
 use serde_json::{Value, json};
 
 use super::Host;
-use crate::support::PATIENCE;
+use crate::support::{PATIENCE, Ran};
 
 #[test]
 fn queue_commands_lease_answer_peek_and_redrive() {
@@ -70,12 +70,109 @@ fn redrive_sends_only_the_chosen_dead_letters_and_keeps_the_others_for_later() {
             count => ok(&format!("queue receive t --accept --wait 1m --count {count}")),
         }
     };
-    assert_eq!(redriven("--until -1h"), "");
-    assert_eq!(redriven("--since 2100-01-01T00:00:00Z"), "");
+    for unmet in [["--until", "-1h"], ["--since", "2100-01-01T00:00:00Z"]] {
+        assert_eq!(host.run(&["queue", "redrive", "t", unmet[0], unmet[1]]).code, Some(4));
+    }
     assert_eq!(redriven("--reason time"), "b\n");
     assert_eq!(host.run(&["queue", "redrive", "t", "0:1"]).code, Some(4));
     assert_eq!(redriven("0:2"), "c\n");
+
+    // The queue that tracks the redrives is not listed, and cannot be purged.
+    assert!(!ok("queue list t.dead").contains("redrive"));
+    let helper = format!("redrive-{:08x}", corelog_protocol::checksum::crc32c(b"t/default"));
+    let purge = host.run(&["queue", "purge", "t.dead", "--queue", &helper, "--yes"]);
+    assert!(
+        purge.code != Some(0) && purge.stderr.contains("trim the dead-letter topic"),
+        "{}",
+        purge.stderr
+    );
     assert_eq!(redriven("--since -1h"), "a\nd\n");
+}
+
+impl Host {
+    fn line(&self, line: &str) -> Ran {
+        self.run(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    fn succeeds(&self, line: &str) -> String {
+        let ran = self.line(line);
+        assert_eq!(ran.code, Some(0), "{line}: {}", ran.stderr);
+        ran.stdout
+    }
+
+    /// Sends a job with these options to a queue, rejects it, and waits for its dead letter.
+    fn reject_job(&self, topic: &str, options: &[&str]) {
+        self.ok(&[&["queue", "send", topic], options].concat(), "secret\n");
+        let job = self.succeeds(&format!("queue receive {topic} --wait 1m"));
+        self.succeeds(&format!(
+            "queue ack {topic} {} --reject broken",
+            job.split_once('\t').unwrap().0
+        ));
+        let begin = Instant::now();
+        while !self.succeeds(&format!("queue describe {topic} --json")).contains("\"rejected\":1") {
+            assert!(begin.elapsed() < PATIENCE, "no dead letter");
+        }
+    }
+}
+
+#[test]
+fn job_with_many_headers_and_long_names_is_redriven_whole() {
+    let Some(host) = Host::start() else { return };
+    host.succeeds("queue create t");
+    let headers =
+        Vec::from_iter((0..300).map(|length| format!("--header=h{}=precious", "x".repeat(length))));
+    host.reject_job("t", &Vec::from_iter(headers.iter().map(String::as_str)));
+    host.succeeds("queue redrive t");
+    assert_eq!(host.succeeds("queue receive t --wait 1m --json").matches("precious").count(), 300);
+}
+
+#[test]
+fn dead_letters_follow_their_topic_and_not_its_name() {
+    let Some(host) = Host::start() else { return };
+    host.succeeds("queue create t");
+    host.reject_job("t", &[]);
+    host.succeeds("topic delete t --yes");
+    host.succeeds("queue create t");
+
+    let refused = host.line("queue redrive t");
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("--earlier-topics"),
+        "{}",
+        refused.stderr
+    );
+    assert_eq!(host.succeeds("consume t"), "");
+    host.succeeds("queue redrive t --earlier-topics");
+    assert_eq!(host.succeeds("consume t"), "secret\n");
+
+    host.succeeds("topic undelete t --as old --yes");
+    assert_eq!(host.succeeds("queue redrive old"), "dead letters sent back: 1\n");
+}
+
+#[test]
+fn erasure_takes_the_dead_letters_along_or_is_refused() {
+    let Some(host) = Host::start() else { return };
+    let queues = [("a", "a.dead"), ("b", "b.dead"), ("c", "shared"), ("kept", "kept.dead")];
+    for (topic, letters) in queues {
+        host.succeeds(&format!("queue create {topic} --dead-letter-topic {letters}"));
+        host.reject_job(topic, &[]);
+    }
+
+    assert!(host.succeeds("topic delete a --erase --dry-run").contains("a.dead"));
+    host.succeeds("topic delete a --erase --yes");
+    assert_eq!(host.line("consume a.dead").code, Some(4));
+
+    host.succeeds("topic delete b --yes");
+    host.succeeds("cluster erase --yes");
+    assert_eq!(host.line("consume b.dead").code, Some(4));
+
+    let refused = host.line("topic delete c --erase --yes");
+    assert!(
+        refused.code == Some(1) && refused.stderr.contains("topic delete shared --erase"),
+        "{}",
+        refused.stderr
+    );
+    host.succeeds("topic describe c");
+    assert_eq!(host.succeeds("consume kept.dead"), "secret\n");
 }
 
 #[test]

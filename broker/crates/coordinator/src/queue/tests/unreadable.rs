@@ -17,7 +17,7 @@ fn oversized_record_gets_a_dead_letter_with_its_origin_across_a_failover() {
 
     let mut bytes = Vec::new();
     rig.queue.finish_rejections(&mut rig.world.cx(), |letter| {
-        bytes = letter.batch("t", 3, 5_000, 5_000);
+        bytes = letter.batch("t", corelog_protocol::ids::TopicId(1), 3, 5_000, 5_000);
         true
     });
     let record = BatchView::parse(&bytes).unwrap().records().next().unwrap().unwrap();

@@ -219,6 +219,7 @@ impl DeadLetters {
             // job's topic may allow larger batches than the dead-letter topic does.
             let batch = letter.batch(
                 &source.name,
+                source.id,
                 index,
                 cx.config.frame_bytes_max,
                 storable_bytes_max(cx.config),

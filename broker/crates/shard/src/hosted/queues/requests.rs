@@ -11,9 +11,9 @@ use corelog_coordinator::queue::{Availability, Fetcher, Queue, Refused};
 use corelog_protocol::ErrorCode;
 use corelog_protocol::access::{Operation, ResourceKind};
 use corelog_protocol::message::{
-    CleanupPolicy, HIDDEN_TOPIC, QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDelete, QueueDescribe,
-    QueueDescribeReply, QueueEdit, QueueFetch, QueueFetchReply, QueueReply, QueueRequest,
-    QueueStatus, QueueWatch,
+    CleanupPolicy, EditAction, HIDDEN_TOPIC, QUEUES_PER_TOPIC_MAX, QueueConfigure, QueueDelete,
+    QueueDescribe, QueueDescribeReply, QueueEdit, QueueFetch, QueueFetchReply, QueueReply,
+    QueueRequest, QueueStatus, QueueWatch, is_redrive_queue,
 };
 
 use super::partition::{ActiveQueue, PartitionQueuesHandler};
@@ -27,6 +27,10 @@ const UNKNOWN_QUEUE: Refusal =
 const TOO_MANY: Refusal = Refusal::new(
     ErrorCode::LimitReached,
     "a topic has at most 64 queues, and one account at most 42 of them: remove some with `corelog queue delete`",
+);
+const REDRIVE_QUEUE: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "this queue lists the dead letters that a redrive can still send back: to drop them, trim the dead-letter topic",
 );
 const OWN_TOPIC: Refusal =
     Refusal::new(ErrorCode::InvalidConfig, "a queue's own topic cannot be its dead-letter topic");
@@ -342,6 +346,9 @@ impl PartitionQueuesHandler<'_> {
     }
 
     fn edit(&mut self, edit: &QueueEdit) -> Executed {
+        if is_redrive_queue(&edit.queue) && edit.action != EditAction::Release {
+            return Err(REDRIVE_QUEUE);
+        }
         let queue = &mut self.state.queues.get_mut(&*edit.queue).ok_or(UNKNOWN_QUEUE)?.queue;
         let edited = queue.edit(&mut self.context, edit.action, edit.first..edit.end);
         let queues = vec![queue.status(&self.context, 0)];
