@@ -150,7 +150,7 @@ impl CheckpointHandler<'_> {
         // Take the log start offsets from the checkpoint, because the entries that advanced them may have been replaced
         // by gaps.
         let mut log_starts = Vec::new();
-        let mut deleted = Vec::new();
+        let mut deleted = partitions.unlisted(lsn, &image.partitions);
         for state in
             image.partitions.iter().filter(|state| state.next_offset > 0 || state.deleted == 1)
         {

@@ -37,6 +37,7 @@ const SKIP_MAX: u64 = POSITION_MAX / 4;
 
 #[derive(Debug)]
 pub struct LogReplay {
+    is_replicated: bool,
     producers: Producers,
     epochs: Epochs,
     /// Counts missing LSNs, so that no offset is used twice. A checkpoint or a footer resets the count.
@@ -135,6 +136,7 @@ impl SegmentReplay {
 impl LogReplay {
     pub fn new(config: &LogConfig) -> Self {
         Self {
+            is_replicated: config.replicated,
             producers: Producers::new(config.producers_max, config.producer_idle_ms_max),
             epochs: Epochs::default(),
             lost: LostEntries::default(),
@@ -293,6 +295,10 @@ impl LogReplay {
             self.segment.has_checkpoint = true;
             self.housekeeping.clone_from(&image.housekeeping);
             apply_states(partitions, &image.partitions);
+            if self.is_replicated && !is_own_checkpoint {
+                let unlisted = partitions.unlisted(header.lsn, &image.partitions);
+                unlisted.into_iter().for_each(|id| partitions.ensure(id).deleted = true);
+            }
         }
 
         if header.kind == EntryKind::LogStart {

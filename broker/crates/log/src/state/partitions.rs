@@ -341,6 +341,19 @@ impl Partitions {
         is_new
     }
 
+    /// The partitions with batches before the lane checkpoint at `lsn` that are missing from its `states`. The leader has
+    /// deleted them and dropped their aborted ranges, so a follower with old metadata must stop serving them (T2).
+    pub fn unlisted(&self, lsn: Lsn, states: &[PartitionImage]) -> Vec<PartitionId> {
+        let mut is_listed = vec![false; self.list.len()];
+        for at in states.iter().filter_map(|state| self.find(PartitionId(state.partition))) {
+            is_listed[at as usize] = true;
+        }
+        let others = self.list.iter().zip(is_listed).filter(|(_, is_listed)| !is_listed);
+        // Recovery takes a sealed segment's bytes from its footer, and that includes batches after the checkpoint.
+        let is_older = |it: &&Partition| !it.deleted && it.bytes > 0 && it.seen_lsn <= lsn;
+        others.map(|(partition, _)| partition).filter(is_older).map(|it| it.id).collect()
+    }
+
     /// Subtracts the partition's bytes in a segment that was dropped.
     pub fn drop_part(&mut self, part: &Part) {
         if let Some(at) = self.find(part.partition) {

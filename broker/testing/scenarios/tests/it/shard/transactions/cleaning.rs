@@ -4,12 +4,15 @@ use corelog_base::account::share;
 use corelog_base::io::time::Nanos;
 use corelog_health::report::Fault;
 use corelog_protocol::ErrorCode;
+use corelog_protocol::frame::FrameKind;
 use corelog_protocol::ids::{LaneId, PartitionId};
-use corelog_protocol::message::{TopicDelete, TopicSettings, TransactionWrite};
+use corelog_protocol::message::{
+    FetchReply, TopicCreate, TopicDelete, TopicSettings, TransactionWrite,
+};
 use corelog_sim::scene::topic_create;
 
 use super::producer::Producer;
-use super::reader::FILLER_BYTES;
+use super::reader::{FILLER_BYTES, fetch_committed};
 use super::scene::{MOMENT, Scene};
 
 /// Long enough for several compaction cycles.
@@ -62,6 +65,38 @@ fn aborted_and_open_transactions_in_old_segments_survive_a_restart() {
     scene.assert_open_at(partition, 2);
     scene.commit(&mut producer);
     scene.assert_settled(partition, &["open"]);
+}
+
+/// The leader forgets the aborted ranges of a purged topic, and its checkpoints pass that on to the followers.
+#[test]
+fn follower_with_old_metadata_does_not_serve_the_aborted_records_of_a_purged_topic() {
+    let mut scene = Scene::new();
+    let (mut producer, partition) = (scene.producer(), scene.partitions[1]);
+    scene.transact(&mut producer, "aborted", false);
+    let (stale, neighbour) = (0, scene.create(&topic_create("u", 3))[1]);
+    // A restarted broker knows that a metadata entry is committed only if another one has followed it.
+    let settings = TopicSettings { retention_ms: Some(1_000), ..TopicSettings::unlimited(3) };
+    let filled = scene.create(&TopicCreate { settings, ..topic_create("filled", 3) })[1];
+    scene.create(&topic_create("later", 3));
+    scene.produce(neighbour, "neighbour");
+    scene.fail_over(stale);
+
+    scene.administer(&TopicDelete { purge: true, ..TopicDelete::of("t") });
+    for _ in 0..3 {
+        scene.fill_with_one_key(filled);
+        scene.pass(CLEANING);
+    }
+
+    scene.cluster.withhold(move |said| said.to == stale && said.kind == FrameKind::PeerMetadata);
+    // The second start finds the checkpoint on the disk.
+    for _ in 0..2 {
+        scene.restart(stale);
+        assert_eq!(scene.read_at(stale, neighbour).values, ["neighbour"]);
+        let asked = scene.ask(stale, &fetch_committed(partition, 0, 0));
+        let reply = FetchReply::decode(&scene.wait(asked).unwrap().control).unwrap();
+        assert_eq!(reply.partitions[0].error, Some(ErrorCode::NotLeader), "{reply:?}");
+        scene.cluster.kill(stale);
+    }
 }
 
 /// Redpanda 4824 and 13609. The reader also checks that it gets to the end.
