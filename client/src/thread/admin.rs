@@ -102,6 +102,7 @@ impl Admin {
         delete_and_purge_topic(name: &str) -> ();
         list_deleted_topics() -> Vec<crate::DeletedTopicSummary>;
         undelete_topic(id: crate::TopicId, name: &str) -> TopicInfo;
+        force_undelete_topic(id: crate::TopicId, name: &str) -> TopicInfo;
         purge_deleted_topics(ids: &[crate::TopicId]) -> ();
         plan_moves(plan: MovePlan) -> MovePlanReply;
         list_moves() -> MoveListReply;

@@ -264,23 +264,19 @@ impl AsyncAdmin {
     ///
     /// # Errors
     /// Fails if the broker refuses the request (`TopicExists` if a live topic has the name, `UnknownTopic` if the topic
-    /// has been purged, `LimitReached` if its owner's quota is used up, `GroupNotEmpty` if a group's Kafka members
-    /// still have positions from another topic of this name), or if no broker can be reached.
+    /// has been purged, `LimitReached` if its owner's quota is used up, `GroupNotEmpty` if Kafka consumers have read
+    /// another topic of this name in the last hour), or if no broker can be reached.
     pub async fn undelete_topic(&self, id: TopicId, name: &str) -> Result<TopicInfo, Error> {
-        let undelete = |force| self.call(TopicUndelete { id, name: name.to_owned(), force });
-        // The broker knows only that the name was read within the last hour. The groups know whether it still is.
-        let reply = match undelete(false).await {
-            Err(Error::Refused(mut refusal)) if refusal.code == ErrorCode::GroupNotEmpty => {
-                if let Some(group) = self.kafka_group_reading(name).await? {
-                    refusal.message =
-                        format!("group {group:?} is still running. {}", refusal.message).into();
-                    return Err(Error::Refused(refusal));
-                }
-                undelete(true).await
-            }
-            reply => reply,
-        };
-        Ok(reply?.topic)
+        Ok(self.call(TopicUndelete { id, name: name.to_owned(), force: false }).await?.topic)
+    }
+
+    /// Like [`Self::undelete_topic`], even if Kafka consumers have just read another topic of this name. Stop them
+    /// first, or they apply their positions to this topic, and skip records.
+    ///
+    /// # Errors
+    /// As for [`Self::undelete_topic`].
+    pub async fn force_undelete_topic(&self, id: TopicId, name: &str) -> Result<TopicInfo, Error> {
+        Ok(self.call(TopicUndelete { id, name: name.to_owned(), force: true }).await?.topic)
     }
 
     /// Ends the grace period of deleted topics, which frees their disk space. Ids that do not belong to a deleted topic

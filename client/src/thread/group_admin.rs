@@ -7,7 +7,7 @@ use corelog_protocol::ids::PartitionId;
 use corelog_protocol::message::{
     CommittedOffset, GROUP_HOMES, GROUP_PAGE_MAX, GroupDelete, GroupDescribe, GroupDescribeReply,
     GroupList, GroupOffsets, GroupPartition, GroupPrune, GroupRemoveMember, GroupReply,
-    GroupRequest, GroupReset, GroupSummary, SHARE_PROTOCOL_TYPE,
+    GroupRequest, GroupReset, GroupSummary,
 };
 
 use super::async_admin::AsyncAdmin;
@@ -296,25 +296,6 @@ impl AsyncAdmin {
             }
         }
         Ok(kept)
-    }
-
-    /// A group that has a Kafka member that subscribes to this topic name.
-    pub(super) async fn kafka_group_reading(&self, topic: &str) -> Result<Option<String>, Error> {
-        for group in self.list_groups().await? {
-            if group.members == 0 || group.protocol_type == SHARE_PROTOCOL_TYPE {
-                continue;
-            }
-            let members = self.describe_group(&group.name).await?.members;
-            let of_kafka = members.into_iter().filter(|member| !member.client_host.is_empty());
-            if of_kafka
-                .filter_map(|member| member.subscription)
-                .flat_map(|it| it.topics)
-                .any(|name| name == topic)
-            {
-                return Ok(Some(group.name));
-            }
-        }
-        Ok(None)
     }
 
     async fn ask_group(&self, request: GroupRequest) -> Result<GroupReply, Error> {

@@ -1,6 +1,8 @@
 //! Clients that keep running while their topic is deleted and undeleted.
+use corelog_kafka::message::{FetchRequest, FetchRequestPartition, FetchRequestTopic};
 
 use super::*;
+use crate::kafka_nodes::ask;
 
 impl Host {
     fn delete(&self, name: &str) -> corelog::TopicId {
@@ -70,4 +72,22 @@ fn idle_producer_writes_to_the_topic_that_has_the_name_now() {
     host.admin().undelete_topic(old, "t").unwrap();
     send();
     assert_eq!(host.end_of("t"), 2);
+}
+
+#[test]
+fn swap_under_a_kafka_consumer_without_a_group_needs_force() {
+    let Some(host) = Host::start(1) else { return };
+    let (admin, kafka) = (host.admin(), host.broker.as_ref().unwrap().kafka_addresses()[0]);
+    let old = host.delete("t");
+    admin.create_topic("t", 1).unwrap();
+    let partitions = vec![FetchRequestPartition::default()];
+    let topics = vec![FetchRequestTopic { topic: "t".into(), partitions, ..Default::default() }];
+    ask(kafka, &FetchRequest { topics, ..Default::default() }, 11).unwrap();
+    // The leader's report is committed before this later change.
+    admin.create_topic("later", 1).unwrap();
+    host.delete("t");
+
+    let refusal = admin.undelete_topic(old, "t").unwrap_err();
+    assert!(refusal.to_string().contains("`corelog topic undelete --force`"), "{refusal}");
+    assert_eq!(admin.force_undelete_topic(old, "t").unwrap().id, old);
 }

@@ -166,6 +166,10 @@ input! {
         /// Choose among several deleted topics of the same name. `topic list --deleted` shows the ids.
         #[arg(long, value_name = "ID")]
         pub id: Option<u32>,
+        /// Use the name even if Kafka consumers have just read another topic under it. Stop them first.
+        #[arg(long)]
+        #[serde(default)]
+        pub force: bool,
     }
 }
 
@@ -255,13 +259,9 @@ impl Operation for UndeleteTopic {
     fn run(&self, session: &Session) -> Result<Self::Output> {
         let deleted = find_deleted(session, &self.topic, self.id)?;
         self.check_disk_quotas(session, &deleted)?;
-        match session.admin.undelete_topic(deleted.id, self.name()) {
-            Ok(info) => {
-                self.successor_warning(session, &deleted)
-                    .into_iter()
-                    .for_each(|text| session.warn(text));
-                Ok(Topic::from(&info))
-            }
+        let undelete = if self.force { Admin::force_undelete_topic } else { Admin::undelete_topic };
+        match undelete(&session.admin, deleted.id, self.name()) {
+            Ok(info) => Ok(Topic::from(&info)),
             Err(error) if error.code() == Some(ErrorCode::TopicExists) => Err(self.name_taken()),
             Err(error) => Err(error.into()),
         }
