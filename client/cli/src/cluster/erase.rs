@@ -13,7 +13,7 @@ use corelog_admin::units::{self, millis};
 use corelog_admin::{Change, Preview, Session};
 use serde_json::json;
 
-use super::erased_copies::{Origin, dead_letter_topics};
+use super::erased_copies::{Origin, copies_in, require_no_copies};
 use super::{Cluster, brokers_text, listed};
 use crate::arguments::OperationOptions;
 use crate::failure::{Exit, Failure, Result, of_topic};
@@ -27,7 +27,7 @@ const GRACE_PERIOD_VERSION: u16 = 5;
 const CONTINUE: &str = "the erasure continues automatically once all replicas are running and no cleaner is \
     paused; `corelog cluster status --all` shows it";
 
-/// Purges a live or deleted topic with its dead letters, and erases their lanes.
+/// Purges a live or deleted topic, and erases its lanes.
 pub fn delete(
     Runner { context, output }: Runner<'_>,
     options: &Guarded<DeleteTopic>,
@@ -46,32 +46,30 @@ pub fn delete(
             }
             _ => failure,
         })?;
+    // Trimmed dead letters may still be in the files of `TOPIC.dead`, so that topic has to go first in any case.
     let own_letters = default_dead_letter_topic(topic);
-    let mut named = BTreeSet::from([own_letters.clone()]);
-    let id = match &target {
+    if admin.describe_topic(&own_letters).is_ok()
+        || deleted_topics(admin)?.iter().any(|deleted| deleted.name == own_letters)
+    {
+        return Err(copies_in(&own_letters));
+    }
+
+    let mut letter_topics = BTreeSet::new();
+    let (id, mut lanes): (_, Vec<LaneId>) = match target {
         DeletionTarget::Live(info) => {
             for queue in admin.list_queues(topic)? {
-                named.insert(admin.queue_settings(topic, &queue)?.dead_letter_topic);
+                letter_topics.insert(admin.queue_settings(topic, &queue)?.dead_letter_topic);
             }
-            info.id
+            let lanes = info.places.iter().map(|place| place.lane);
+            (info.id, lanes.chain(admin.other_lanes(topic)?).collect())
         }
-        DeletionTarget::Deleted(deleted) => deleted.id,
+        // A deleted topic cannot be described. Erasing a lane that never had the topic does no harm.
+        DeletionTarget::Deleted(deleted) => {
+            (deleted.id, admin.cluster()?.lanes.iter().map(|lane| lane.lane).collect())
+        }
     };
     let is_erased = |origin: &Origin<'_>| origin.id.map_or(origin.name == topic, |of| of == id);
-    let copies = dead_letter_topics(&session, &named, is_erased)?;
-
-    // A deleted topic can be neither described nor searched. Erasing a lane that never had the topic does no harm.
-    let mut deleted_copies = deleted_topics(admin)?;
-    deleted_copies.retain(|deleted| deleted.name == own_letters);
-    let mut lanes: Vec<LaneId> = Vec::new();
-    if matches!(target, DeletionTarget::Deleted(_)) || !deleted_copies.is_empty() {
-        lanes.extend(admin.cluster()?.lanes.iter().map(|lane| lane.lane));
-    } else {
-        for name in copies.iter().chain([topic]) {
-            lanes.extend(admin.describe_topic(name)?.places.iter().map(|place| place.lane));
-            lanes.extend(admin.other_lanes(name)?);
-        }
-    }
+    require_no_copies(&session, &letter_topics, is_erased)?;
     lanes.sort();
     lanes.dedup();
 
@@ -81,11 +79,7 @@ pub fn delete(
     // the topic still exists.
     cluster.admin.check(&erase)?;
 
-    let copy_names = copies.iter().chain(deleted_copies.iter().map(|deleted| &deleted.name));
-    let preview = || {
-        let preview = with_dead_letters(delete.preview(&session)?, copy_names.clone().collect());
-        Ok(erasure(preview, &admin.cluster()?, &lanes))
-    };
+    let preview = || Ok(erasure(delete.preview(&session)?, &admin.cluster()?, &lanes));
     if options.dry_run {
         return print_preview(cluster.output, preview().map_err(failure)?);
     }
@@ -94,17 +88,16 @@ pub fn delete(
     let result = corelog_admin::Operation::run(&delete, &session);
     session.take_warnings().into_iter().for_each(|warning| cluster.output.warn(warning));
     result.map_err(failure)?;
-    // Search again, because the queues may have written dead letters until now.
-    for name in dead_letter_topics(&session, &named, is_erased)? {
-        admin.delete_and_purge_topic(&name)?;
-    }
-    admin.purge_deleted_topics(&Vec::from_iter(deleted_copies.iter().map(|deleted| deleted.id)))?;
     cluster.output.progress().say(format!(
         "purged topic {topic}; if this command is interrupted, run `corelog cluster erase \
          --lanes {}`",
         numbers.join(",")
     ));
-    cluster.erase(&erase, PATIENCE, &format!("erased topic {topic} from all replicas"))
+
+    // The queues may have written dead letters until the purge.
+    let done = format!("erased topic {topic} from all replicas");
+    cluster
+        .erase(&erase, PATIENCE, &done, || require_no_copies(&session, &letter_topics, is_erased))
 }
 
 fn deleted_topics(admin: &Admin) -> Result<Vec<DeletedTopicSummary>> {
@@ -112,21 +105,9 @@ fn deleted_topics(admin: &Admin) -> Result<Vec<DeletedTopicSummary>> {
     Ok(if has_grace_period { admin.list_deleted_topics()? } else { Vec::new() })
 }
 
-fn with_dead_letters(preview: Preview, topics: Vec<&String>) -> Preview {
-    if topics.is_empty() {
-        return preview;
-    }
-    let names = units::listed("topic", topics.iter());
-    preview.loss(
-        topics.len() as u64,
-        "topics",
-        format!("Also erases the dead letters, by purging {names}."),
-    )
-}
-
 impl Cluster<'_> {
-    /// Erases purged topics from these lanes. If no lane is named, first purges all deleted topics and their dead
-    /// letters, and then erases all lanes.
+    /// Erases purged topics from these lanes. If no lane is named, first purges all deleted topics, and then erases all
+    /// lanes.
     pub fn erase_lanes(
         &mut self,
         session: &Session,
@@ -153,17 +134,15 @@ impl Cluster<'_> {
         } else if !deleted.is_empty() {
             self.output.warn(format!("the grace period of the deleted {names} continues: leave out --lanes to erase those too"));
         }
-        let mut copies = Vec::new();
         if lanes.is_empty() {
             let live = self.admin.list_topics()?;
             let ids: BTreeSet<_> = live.iter().map(|topic| topic.id).collect();
             let names: BTreeSet<_> = live.iter().map(|topic| topic.name.as_str()).collect();
-            let is_gone = |origin: &Origin<'_>| {
+            require_no_copies(session, &BTreeSet::new(), |origin| {
                 origin.id.map_or(!names.contains(origin.name), |id| !ids.contains(&id))
-            };
-            copies = dead_letter_topics(session, &BTreeSet::new(), is_gone)?;
+            })?;
         }
-        let preview = erasure(with_dead_letters(preview, copies.iter().collect()), &status, &lanes);
+        let preview = erasure(preview, &status, &lanes);
 
         // Lanes that are already being erased keep their progress when the erasure is requested again.
         let erase = Operation::Erase { lanes };
@@ -173,17 +152,23 @@ impl Cluster<'_> {
         }
         yes.consent().check(|| Ok(preview))?;
         self.admin.purge_deleted_topics(&purged)?;
-        copies.iter().try_for_each(|name| self.admin.delete_and_purge_topic(name))?;
 
         if how.no_wait {
-            self.warn_of_read_only_bucket();
-            return self.operate(&erase, how);
+            self.operate(&erase, how)?;
+            return self.require_erasable_bucket();
         }
-        self.erase(&erase, how.patience, &done)
+        self.erase(&erase, how.patience, &done, || Ok(()))
     }
 
-    /// Requests the erasure, and waits until all replicas are done.
-    fn erase(&mut self, erase: &Operation, patience: Duration, done: &str) -> Result<()> {
+    /// Requests the erasure, and waits until all replicas are done. Succeeds only if no copy is left that the cluster
+    /// or `last_check` knows of.
+    fn erase(
+        &mut self,
+        erase: &Operation,
+        patience: Duration,
+        done: &str,
+        last_check: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
         // A user who may not see the bucket can still run the erasure.
         let bucket = self.admin.bucket().ok().filter(|bucket| bucket.state == BucketState::Owner);
         let fix = match bucket {
@@ -202,28 +187,33 @@ impl Cluster<'_> {
         let down: Vec<BrokerId> =
             status.brokers.iter().filter(|it| it.is_alive != Some(true)).map(|it| it.id).collect();
         if !down.is_empty() {
-            self.output.warn(format!(
-                "not running: {}. Files of former replicas there are deleted at the next start",
+            let problem = format!(
+                "not running, and may still have files of former replicas: {}",
                 brokers_text(&down)
-            ));
+            );
+            return Err(Failure::new(Exit::Refused, problem)
+                .fix("a broker deletes such files at its next start"));
         }
 
         // The cluster may have lost its bucket during the wait.
-        self.warn_of_read_only_bucket();
+        self.require_erasable_bucket()?;
+        last_check()?;
         self.output.result(&json!({ "done": true, "version": status.version }), |_| done.into())
     }
 
-    /// Warns if the cluster can only read its bucket. The erasure then finishes without erasing the records in the
-    /// bucket.
-    fn warn_of_read_only_bucket(&self) {
-        let Ok(bucket) = self.admin.bucket() else { return };
-        if bucket.state == BucketState::ReadOnly && bucket.generation > 0 {
-            self.output.warn(format!(
-                "the bucket {} is not erased: it keeps all records that were uploaded, because this \
-                 cluster only reads it. Erase them in the cluster that owns the bucket, or attach it \
-                 again and run `corelog cluster erase`",
-                bucket.url
-            ));
+    /// Fails if the cluster can only read its bucket, because an erasure then leaves the records there.
+    fn require_erasable_bucket(&self) -> Result<()> {
+        match self.admin.bucket() {
+            Ok(bucket) if bucket.state == BucketState::ReadOnly && bucket.generation > 0 => {
+                let problem = format!(
+                    "the bucket {} is not erased, because this cluster only reads it",
+                    bucket.url
+                );
+                Err(Failure::new(Exit::Refused, problem).fix(
+                    "erase the records in the cluster that owns the bucket, or attach it again and run `corelog cluster erase`",
+                ))
+            }
+            _ => Ok(()),
         }
     }
 }

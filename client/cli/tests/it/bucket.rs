@@ -107,8 +107,7 @@ fn attach_names_the_topics_that_leave_the_disks_and_puts_their_configs_in_force(
     broker.refused("bucket checkpoint", 1, "does not write to a bucket");
     assert_eq!(without_effect(), 2);
 
-    let erased = broker.run("cluster erase --no-wait --yes");
-    assert!(erased.stderr.contains("is not erased"), "{}", erased.stderr);
+    broker.refused("cluster erase --no-wait --yes", 1, "is not erased");
 }
 
 #[test]

@@ -149,7 +149,7 @@ fn dead_letters_follow_their_topic_and_not_its_name() {
 }
 
 #[test]
-fn erasure_takes_the_dead_letters_along_or_is_refused() {
+fn erasure_is_refused_while_dead_letters_copy_its_records() {
     let Some(host) = Host::start() else { return };
     let queues = [("a", "a.dead"), ("b", "b.dead"), ("c", "shared"), ("kept", "kept.dead")];
     for (topic, letters) in queues {
@@ -157,20 +157,23 @@ fn erasure_takes_the_dead_letters_along_or_is_refused() {
         host.reject_job(topic, &[]);
     }
 
-    assert!(host.succeeds("topic delete a --erase --dry-run").contains("a.dead"));
+    let is_refused_for = |line: &str, letters: &str| {
+        let refused = host.line(line);
+        let advice = format!("topic delete {letters} --erase");
+        assert!(refused.code == Some(1) && refused.stderr.contains(&advice), "{}", refused.stderr);
+    };
+    is_refused_for("topic delete a --erase --yes", "a.dead");
+    host.succeeds("topic delete a.dead --yes");
+    is_refused_for("topic delete a --erase --yes", "a.dead");
+    host.succeeds("topic delete a.dead --erase --yes");
     host.succeeds("topic delete a --erase --yes");
-    assert_eq!(host.line("consume a.dead").code, Some(4));
 
     host.succeeds("topic delete b --yes");
+    is_refused_for("cluster erase --yes", "b.dead");
+    host.succeeds("topic delete b.dead --yes");
     host.succeeds("cluster erase --yes");
-    assert_eq!(host.line("consume b.dead").code, Some(4));
 
-    let refused = host.line("topic delete c --erase --yes");
-    assert!(
-        refused.code == Some(1) && refused.stderr.contains("topic delete shared --erase"),
-        "{}",
-        refused.stderr
-    );
+    is_refused_for("topic delete c --erase --yes", "shared");
     host.succeeds("topic describe c");
     assert_eq!(host.succeeds("consume kept.dead"), "secret\n");
 }
