@@ -88,7 +88,7 @@ impl GroupConfigKey {
     pub fn default_value(self) -> String {
         let settings = QueueSettings::default();
         match self {
-            Self::OffsetReset => "latest".into(),
+            Self::OffsetReset => "earliest".into(),
             Self::LockDuration => settings.lease_ms.to_string(),
             Self::DeliveryLimit => settings.deliveries_max.to_string(),
             Self::RecordLocks => settings.leases_max.to_string(),

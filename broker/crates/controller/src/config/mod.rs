@@ -17,7 +17,7 @@ use corelog_protocol::pool::PoolName;
 use key::items;
 pub use key::{ConfigKey, ConfigType};
 
-use crate::topic::TopicSettings;
+use crate::topic::{DEAD_LETTER_SUFFIX, TopicSettings};
 
 /// The configs that are set for one topic. Every other config has its default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -102,8 +102,9 @@ impl TopicConfigs {
     }
 
     /// Gives a new topic the operator's default retention, unless the topic sets its own. The retention takes effect
-    /// only once the topic's policy includes `delete`.
-    pub fn with_default_retention(mut self, retention_ms: Option<u64>) -> Self {
+    /// only once the topic's policy includes `delete`. Dead letters wait for a redrive, so their topic gets none.
+    pub fn with_default_retention(mut self, name: &str, retention_ms: Option<u64>) -> Self {
+        let retention_ms = retention_ms.filter(|_| !name.ends_with(DEAD_LETTER_SUFFIX));
         let key = ConfigKey::RETENTION_MS;
         if self.get(key).is_none() && retention_ms != Some(RETENTION_MS_DEFAULT) {
             self.set(key, retention_text(retention_ms));

@@ -168,7 +168,7 @@ async fn check_new_topic<'v>(
         create.configs.push(config);
     }
     let retention_ms = broker.identity().default_retention_ms;
-    let configs = new_topic_configs(&create)?.with_default_retention(retention_ms);
+    let configs = new_topic_configs(&create)?.with_default_retention(&create.name, retention_ms);
 
     create.settings.partitions = match u32::try_from(partitions) {
         _ if partitions == DEFAULT => create.settings.partitions,

@@ -213,8 +213,8 @@ fn creation(cx: &Cx<'_>, subject: &Subject, create: TopicCreate) -> Result<Chang
     if cx.is_view_caught_up() && cx.view.topic(&create.name).is_some() {
         return Err(Refusal::new(ErrorCode::TopicExists, "a topic with this name already exists"));
     }
-    let mut configs =
-        new_topic_configs(&create)?.with_default_retention(cx.config.log.default_retention_ms());
+    let mut configs = new_topic_configs(&create)?
+        .with_default_retention(&create.name, cx.config.log.default_retention_ms());
     check_new_values(cx, &create.name, &TopicConfigs::default(), &configs)?;
 
     let beside = create.configs.iter().find(|config| config.name == BESIDE_CONFIG);

@@ -89,13 +89,14 @@ pub async fn ensure_queues(
         broker.require_topic(Operation::Delete, &topic.name).or(Err(QUEUE_CREATION_DENIED))?;
     }
 
-    let reset = match topic.settings.cleanup.policy {
-        // A queue topic retains only unfinished jobs, so none of its records should be skipped.
-        CleanupPolicy::Queue => Some(OffsetReset::Earliest),
-        _ => metadata.group_configs(group).and_then(GroupConfigs::offset_reset),
-    };
+    // Jobs that were sent before the first worker started must not be skipped, unless the group asks for that. A queue
+    // topic retains only unfinished jobs, so there it cannot.
+    let configs = metadata
+        .group_configs(group)
+        .filter(|_| topic.settings.cleanup.policy != CleanupPolicy::Queue);
+    let reset = configs.and_then(GroupConfigs::offset_reset).unwrap_or(OffsetReset::Earliest);
     let partitions: Vec<_> = topic.partitions().map(|(partition, _)| partition).collect();
-    let starts = find_starts(broker, &partitions, reset.unwrap_or(OffsetReset::Latest)).await?;
+    let starts = find_starts(broker, &partitions, reset).await?;
 
     // As in Kafka, a released record is due again immediately.
     let dead_letter_topic = default_dead_letter_topic(&topic.name);

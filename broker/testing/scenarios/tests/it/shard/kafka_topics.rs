@@ -595,3 +595,13 @@ fn pool_is_set_at_the_creation_and_no_assignment_crosses_its_border() {
         KafkaError::INVALID_CONFIG
     );
 }
+
+#[test]
+fn dead_letter_topic_has_no_retention_unless_its_creator_sets_one() {
+    let mut world = lone_broker();
+    let month = [("retention.ms", "2592000000")];
+    let topics = vec![new_topic("a.dead", 1, 1, &[]), new_topic("b.dead", 1, 1, &month)];
+    call(&mut world, &creation(topics));
+    let retention = |name| world.nodes[0].shard.view().topic(name).unwrap().settings.retention_ms;
+    assert_eq!([retention("a.dead"), retention("b.dead")], [None, Some(2_592_000_000)]);
+}

@@ -134,9 +134,9 @@ impl Scene {
         assert_eq!(after.leader_id(), Some(number(leader)));
     }
 
-    fn from_earliest() -> Self {
+    fn from_latest() -> Self {
         let mut scene = Self::new();
-        assert_eq!(scene.configure("share.auto.offset.reset", Some("earliest")), NONE);
+        assert_eq!(scene.configure("share.auto.offset.reset", Some("latest")), NONE);
         scene
     }
 
@@ -275,7 +275,7 @@ fn leased(response: ShareFetchResponse) -> Vec<(i64, i16)> {
 
 #[test]
 fn released_record_comes_again_at_once_and_answered_ones_do_not() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     let [mut first, mut second] = ["a", "b"].map(|member| scene.session(member, 4));
     assert_eq!(scene.fetch(&mut first), [(0, 1), (1, 1), (2, 1)]);
     assert_eq!(scene.fetch(&mut second), []);
@@ -287,7 +287,7 @@ fn released_record_comes_again_at_once_and_answered_ones_do_not() {
 
 #[test]
 fn member_that_releases_every_record_leaves_the_last_delivery_to_a_healthy_member() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     let [mut healthy, mut broken] = ["a", "b"].map(|member| scene.session(member, 4));
     assert_eq!(scene.fetch(&mut healthy).len(), 3);
     scene.produce(4, 2);
@@ -306,7 +306,7 @@ fn member_that_releases_every_record_leaves_the_last_delivery_to_a_healthy_membe
 
 #[test]
 fn waiting_fetch_gets_a_record_as_soon_as_it_is_appended() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::from_latest();
     let mut session = scene.session("a", 1);
     assert_eq!(scene.fetch(&mut session), []);
     // The wait outlasts a watch, which expires after 5 s.
@@ -321,8 +321,8 @@ fn waiting_fetch_gets_a_record_as_soon_as_it_is_appended() {
 }
 
 #[test]
-fn group_starts_at_the_end_of_all_partitions_but_at_the_beginning_of_a_later_one() {
-    let mut scene = Scene::new();
+fn group_that_starts_at_the_end_of_all_partitions_starts_at_the_beginning_of_a_later_one() {
+    let mut scene = Scene::from_latest();
     let mut session = scene.session("a", 3);
     assert_eq!(scene.fetch(&mut session), []);
     scene.add_partition();
@@ -337,7 +337,7 @@ fn group_starts_at_the_end_of_all_partitions_but_at_the_beginning_of_a_later_one
 fn group_can_start_a_while_ago() {
     // The records have the timestamp of the scene's start, which is a few seconds ago.
     for (duration, count) in [("PT1S", 0), ("PT1H", 3)] {
-        let mut scene = Scene::new();
+        let mut scene = Scene::from_latest();
         assert_eq!(
             scene.configure("share.auto.offset.reset", Some(&format!("by_duration:{duration}"))),
             NONE
@@ -351,7 +351,7 @@ fn group_can_start_a_while_ago() {
 
 #[test]
 fn only_the_death_of_a_member_counts_against_its_records() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     let all = |count| [(0, count), (1, count), (2, count)];
     let mut session = scene.session("a", 0);
     assert_eq!(scene.fetch(&mut session), all(1));
@@ -375,7 +375,7 @@ fn only_the_death_of_a_member_counts_against_its_records() {
 
 #[test]
 fn member_keeps_its_records_through_reassignments_under_the_same_leader() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     let mut session = scene.session("a", 0);
     assert_eq!(scene.fetch(&mut session).len(), 3);
 
@@ -398,7 +398,7 @@ fn member_keeps_its_records_through_reassignments_under_the_same_leader() {
 
 #[test]
 fn records_return_uncounted_if_the_leadership_was_away_between_two_fetches() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     let mut session = scene.session("a", 0);
     assert_eq!(scene.fetch(&mut session).len(), 3);
 
@@ -412,7 +412,7 @@ fn records_return_uncounted_if_the_leadership_was_away_between_two_fetches() {
 
 #[test]
 fn record_whose_members_always_close_reaches_the_limit() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     for delivery in 1..=5 {
         let mut session = scene.session("a", 0);
         assert_eq!(scene.fetch(&mut session)[0], (0, delivery));
@@ -426,7 +426,7 @@ fn record_whose_members_always_close_reaches_the_limit() {
 
 #[test]
 fn fetches_that_never_wait_find_a_later_record() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::from_latest();
     let mut session = scene.session("a", 1);
     let mut fetch = |scene: &mut Scene| {
         let request = scene.fetch_request(&mut session, 0);
@@ -439,7 +439,7 @@ fn fetches_that_never_wait_find_a_later_record() {
 
 #[test]
 fn later_partition_has_a_lag_before_any_member_has_fetched_it() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::from_latest();
     scene.heartbeat(0);
     let mut session = scene.session("a", 0);
     scene.fetch(&mut session);
@@ -450,7 +450,7 @@ fn later_partition_has_a_lag_before_any_member_has_fetched_it() {
 
 #[test]
 fn record_that_reaches_the_delivery_limit_becomes_a_dead_letter_by_default() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     let mut session = scene.session("a", 4);
     scene.fetch(&mut session);
     assert_eq!(scene.answer(&mut session, &[(0, ACCEPT), (1, RELEASE), (2, ACCEPT)]), NONE);
@@ -474,7 +474,7 @@ fn record_that_reaches_the_delivery_limit_becomes_a_dead_letter_by_default() {
 #[test]
 fn dead_letter_topic_without_a_partition_in_each_lane_is_refused() {
     const TOPIC: &str = "errors.deadletterqueue.topic.name";
-    let mut scene = Scene::new();
+    let mut scene = Scene::from_latest();
     scene.cluster.create_topic("small", 1, None, Nanos::from_millis(100));
     assert_eq!(scene.configure(TOPIC, Some("small")), KafkaError::INVALID_CONFIG);
     assert_eq!(scene.configure(TOPIC, Some("new")), NONE);
@@ -482,7 +482,7 @@ fn dead_letter_topic_without_a_partition_in_each_lane_is_refused() {
 
 #[test]
 fn request_outside_its_session_is_refused() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     let mut session = scene.session("a", 0);
     assert_eq!(scene.answer(&mut session, &[]), KafkaError::INVALID_SHARE_SESSION_EPOCH);
     assert_eq!(scene.answer(&mut session, &[]), KafkaError::SHARE_SESSION_NOT_FOUND);
@@ -501,7 +501,7 @@ fn request_outside_its_session_is_refused() {
 #[test]
 fn group_config_overrides_a_running_queue_until_it_is_deleted() {
     const LOCK: &str = "share.record.lock.duration.ms";
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     let [mut first, mut second] = ["a", "b"].map(|member| scene.session(member, 0));
     assert_eq!(scene.fetch(&mut first).len(), 3);
     assert_eq!(scene.configure(LOCK, Some("50")), KafkaError::INVALID_CONFIG);
@@ -539,7 +539,7 @@ fn group_config_overrides_a_running_queue_until_it_is_deleted() {
 
 #[test]
 fn member_that_misses_an_answer_still_learns_of_a_new_partition() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::from_latest();
     let count = |response: &ConsumerGroupHeartbeatResponse| {
         Some(response.assignment.as_ref()?.topic_partitions[0].partitions.len())
     };
@@ -554,7 +554,7 @@ fn member_that_misses_an_answer_still_learns_of_a_new_partition() {
 
 #[test]
 fn name_of_a_share_group_cannot_be_used_for_offsets() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::from_latest();
     scene.heartbeat(0);
     scene.heartbeat(-1);
     let topic = OffsetCommitRequestTopic {
@@ -574,7 +574,7 @@ fn name_of_a_share_group_cannot_be_used_for_offsets() {
 
 #[test]
 fn coordinator_describes_alters_and_deletes_the_queues_on_all_brokers() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     scene.heartbeat(0);
     assert_eq!(scene.offsets(), [(-1, -1); 6]);
     let mut session = scene.session("a", 1);
@@ -596,7 +596,7 @@ fn coordinator_describes_alters_and_deletes_the_queues_on_all_brokers() {
 
 #[test]
 fn unreachable_leader_fails_only_its_own_partitions() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     assert_eq!(scene.alter_offsets(1).error_code, NONE);
     let controller = scene.cluster.metadata_leader().unwrap();
     let other = (0..3).find(|broker| ![controller, scene.coordinator].contains(broker)).unwrap();
@@ -612,7 +612,7 @@ fn unreachable_leader_fails_only_its_own_partitions() {
 
 #[test]
 fn large_records_of_a_share_fetch_count_as_copied_bytes() {
-    let mut scene = Scene::from_earliest();
+    let mut scene = Scene::new();
     let mut session = scene.session("a", 0);
     assert_eq!(scene.fetch(&mut session).len(), 3);
 
@@ -625,7 +625,7 @@ fn large_records_of_a_share_fetch_count_as_copied_bytes() {
 
 #[test]
 fn share_fetch_waits_no_longer_than_a_fetch() {
-    let mut scene = Scene::new();
+    let mut scene = Scene::from_latest();
     let mut session = scene.session("a", 0);
     assert_eq!(scene.fetch(&mut session), []);
 
