@@ -85,7 +85,8 @@ pub struct Cleanup {
     /// Age at which a record is due for compaction. Must be at least 1, and at least `lag_ms_min`. With `None`, the
     /// default, the broker compacts once enough new data has accumulated.
     pub lag_ms_max: Option<u64>,
-    /// Minimum time for which a tombstone (a record with a null value) stays readable. Default one day.
+    /// Minimum time for which a tombstone (a record with a null value) stays readable. The default is 30 days, so a
+    /// consumer may fall as far behind as on any other topic without missing a deletion.
     pub tombstone_ms: u64,
 }
 
@@ -95,7 +96,7 @@ impl Default for Cleanup {
             policy: CleanupPolicy::Delete,
             lag_ms_min: 0,
             lag_ms_max: None,
-            tombstone_ms: DAY_MS,
+            tombstone_ms: RETENTION_MS_DEFAULT,
         }
     }
 }

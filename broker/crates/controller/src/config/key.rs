@@ -79,7 +79,7 @@ keys! {
     0 CLEANUP_POLICY "cleanup.policy" "delete": Rule::ListOf(&["compact", "delete", "queue"]), "a list of delete and either compact or queue";
     1 RETENTION_MS "retention.ms" "2592000000": Rule::Long(-1), "an integer from -1";
     2 RETENTION_BYTES "retention.bytes" "-1": Rule::Long(i64::MIN), "an integer";
-    3 DELETE_RETENTION_MS "delete.retention.ms" "86400000": Rule::Long(0), "an integer from 0";
+    3 DELETE_RETENTION_MS "delete.retention.ms" "2592000000": Rule::Long(0), "an integer from 0";
     4 MIN_COMPACTION_LAG_MS "min.compaction.lag.ms" "0": Rule::Long(0), "an integer from 0";
     5 MAX_COMPACTION_LAG_MS "max.compaction.lag.ms" NEVER: Rule::Long(1), "an integer from 1";
     6 MAX_MESSAGE_BYTES "max.message.bytes" "1048588": Rule::Int(0, i32::MAX), "a 32-bit integer from 0";

@@ -605,3 +605,12 @@ fn dead_letter_topic_has_no_retention_unless_its_creator_sets_one() {
     let retention = |name| world.nodes[0].shard.view().topic(name).unwrap().settings.retention_ms;
     assert_eq!([retention("a.dead"), retention("b.dead")], [None, Some(2_592_000_000)]);
 }
+
+#[test]
+fn tombstones_last_as_long_as_other_records_by_default() {
+    let mut world = lone_broker();
+    create(&mut world, &[]);
+    let retention_ms = settings(&world).retention_ms;
+    assert_eq!(alter(&mut world, &[(ConfigAction::Set, "cleanup.policy", "compact")]), OK);
+    assert_eq!(Some(settings(&world).cleanup.tombstone_ms), retention_ms);
+}
