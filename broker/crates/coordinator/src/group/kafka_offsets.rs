@@ -171,7 +171,7 @@ impl Group {
                     self.offsets
                         .get(partition)
                         .cloned()
-                        .or_else(|| self.start_of_new(cx, *partition))
+                        .or_else(|| self.start_of_new_partition(cx, *partition))
                 };
                 page_of(cx, wanted.filter_map(offset_of), unstable)
             }
@@ -183,21 +183,24 @@ impl Group {
         })
     }
 
-    /// The position in a partition that was added to its topic after the group began, or whose topic was recreated under
-    /// its consumers. Without one, a member would by default start at the end, and skip the records that were written
-    /// before it noticed the partition.
-    fn start_of_new(
+    /// The position in a partition that has appeared under the group's consumers. Without one, a member would by default
+    /// start at the end, and skip the records that were written before it noticed the partition.
+    fn start_of_new_partition(
         &self,
         cx: &Context<'_>,
         partition: PartitionId,
     ) -> Option<Arc<CommittedOffset>> {
         let topic = cx.metadata.topic_of(partition)?;
-        let has_appeared =
+        let is_added_or_recreated =
             topic.first_offset > Offset(0) || topic.ranges[0].index_of(partition).is_none();
-        let is_new = partition >= self.header.beginning.first_new_partition;
+        // A group that subscribes to a topic long after its creation does mean to start at the end.
+        let first_new = match is_added_or_recreated {
+            true => self.header.beginning.first_new_partition,
+            false => self.first_partition_after_joins?,
+        };
         let start =
             CommittedOffset { partition, offset: topic.first_offset, ..CommittedOffset::default() };
-        (has_appeared && is_new && self.has_members()).then(|| Arc::new(start))
+        (partition >= first_new && self.has_members()).then(|| Arc::new(start))
     }
 
     pub fn check_consumer_commit(

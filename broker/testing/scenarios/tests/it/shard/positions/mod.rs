@@ -151,9 +151,13 @@ impl Scene {
     }
 
     fn join(&mut self) {
+        self.join_as("member");
+    }
+
+    fn join_as(&mut self, member: &str) {
         let request = ConsumerGroupHeartbeatRequest {
             group_id: "g".into(),
-            member_id: "member".into(),
+            member_id: member.into(),
             rebalance_timeout_ms: 300_000,
             subscribed_topic_names: Some(vec!["t".into()]),
             topic_partitions: Some(Vec::new()),
@@ -412,6 +416,18 @@ fn kafka_group_starts_at_the_beginning_of_an_added_partition() {
     let changes = TopicChanges { partitions: Some(4), ..TopicChanges::default() };
     scene.native(0, &TopicAlter { name: "t".into(), changes, configs: Vec::new(), timeout_ms: 0 });
     assert_eq!([scene.committed(2), scene.committed(3)], [-1, 0]);
+}
+
+#[test]
+fn kafka_group_starts_at_the_beginning_of_a_topic_only_if_its_members_were_waiting_for_it() {
+    let mut scene = Scene::new();
+    scene.delete(true);
+    scene.join();
+    scene.create();
+    assert_eq!(scene.committed(0), 0);
+
+    scene.join_as("later");
+    assert_eq!(scene.committed(0), -1);
 }
 
 #[test]
