@@ -86,7 +86,6 @@ pub struct Driver {
     space_thread: Option<PeriodicThread>,
     file_thread: Option<PeriodicThread>,
     monitor_thread: Option<PeriodicThread>,
-    marker_thread: Option<PeriodicThread>,
     keyring: Option<Arc<Keyring>>,
     keyring_threads: Vec<PeriodicThread>,
     gate: Option<Gate>,
@@ -169,7 +168,6 @@ impl Driver {
             space_thread: None,
             file_thread: None,
             monitor_thread: None,
-            marker_thread: None,
             keyring_threads: keyring_threads.map_err(StartError::thread)?.unwrap_or_default(),
             keyring,
             gate: None,
@@ -220,24 +218,18 @@ impl Driver {
         housekeeping::warn_of_shared_pool_cores(config, &cores);
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             io = %io_backend, "broker ready");
-        let throttle_watch = ThrottleWatch::new(&devices, &config.log);
-        broker.start_monitor(config, &monitor, throttle_watch).map_err(StartError::thread)?;
+        let (groups_max, throttle_watch) =
+            (config.admin.series_max as usize, ThrottleWatch::new(&devices, &config.log));
+        let on_founded = marker::writer(config, broker.cluster());
+        let monitor_thread = monitor.start(
+            broker.handles(),
+            broker.keyring(),
+            groups_max,
+            throttle_watch,
+            on_founded,
+        );
+        broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
         Ok(broker)
-    }
-
-    /// Starts the health checks, and the thread that waits for them to report a cluster.
-    fn start_monitor(
-        &mut self,
-        config: &Config,
-        monitor: &Arc<Monitor>,
-        throttle_watch: ThrottleWatch,
-    ) -> io::Result<()> {
-        let groups_max = config.admin.series_max as usize;
-        let thread =
-            Arc::clone(monitor).start(self.handles(), self.keyring(), groups_max, throttle_watch);
-        self.monitor_thread = Some(thread?);
-        self.marker_thread = marker::write_when_founded(config, self.cluster(), monitor)?;
-        Ok(())
     }
 
     /// Starts the thread for handshakes and logins, if the broker has a cluster key.

@@ -93,6 +93,11 @@ fn broker_from_init_finds_its_data_from_any_directory_and_never_starts_empty() {
     assert!(sentence.contains("corelogd.toml.founded shows that"), "{sentence}");
 
     fs::remove_file(marker).unwrap();
+    let mut command = corelogd(&folder.join("cluster/corelogd.toml"));
+    let output = command.envs(SMALL).env("CORELOG_CLUSTER_MARKER", "absent/founded").output();
+    let sentence = refusal(&output.unwrap(), FatalReason::Directory);
+    assert!(sentence.contains("set `cluster.marker` to a writable path"), "{sentence}");
+
     let _broker = start_initialized(folder);
     eventually(PATIENCE, || client(&profile, &address).admin().create_topic("orders", 1));
 }

@@ -31,7 +31,8 @@ pub struct ClusterSettings {
     pub brokers: Vec<String>,
     /// Never start a new cluster, even if no listed broker has data. Only relevant on this broker's first startup.
     pub join: bool,
-    /// The file that records that the cluster exists. If empty, there is none. See [`super::Config::place_marker`].
+    /// The file that records that the cluster exists. [`super::Config::place_marker`] gives it a default; if it is still
+    /// empty then, there is none.
     pub marker: PathBuf,
     /// The `host:port` at which clients and other brokers reach this broker. If empty, the broker uses its entry in
     /// `brokers`. A standalone broker uses `listen` instead.

@@ -5,19 +5,14 @@
 //! a broker only ever joins that cluster. The file holds the cluster id, so a new `cluster.id` permits a new cluster.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 use std::{fs, io};
 
 use corelog_protocol::ids::ClusterId;
+use rustix::fs::Access;
 
-use super::monitor::Monitor;
-use super::periodic_thread::PeriodicThread;
 use super::start::has_identity;
 use super::start_error::StartError;
 use crate::config::Config;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Config {
     /// Puts the marker beside the configuration `file`, unless `cluster.marker` names another place. A standalone
@@ -40,7 +35,7 @@ fn text_of(cluster: ClusterId) -> String {
 /// Returns whether this broker must join its cluster if it has no metadata, instead of forming a new one.
 ///
 /// # Errors
-/// If the marker is unreadable, or if the broker has lost its data and has no other brokers to join.
+/// If the marker is unreadable, if a new broker could not write it, or if the broker has lost its data and has no other brokers to join.
 pub(super) fn check(config: &Config, directories: &[PathBuf]) -> Result<bool, StartError> {
     let marker = &config.cluster.marker;
     let configured = config.cluster.cluster_id()?.map(ClusterId);
@@ -49,6 +44,15 @@ pub(super) fn check(config: &Config, directories: &[PathBuf]) -> Result<bool, St
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
         Err(error) => return Err(StartError::directory(marker, "read", error)),
     };
+    if !is_founded
+        && !has_identity(directories)
+        && !config.cluster.join
+        && marker.parent().is_some()
+    {
+        rustix::fs::access(marker.with_file_name("."), Access::WRITE_OK).map_err(|error| {
+            StartError::MarkerUnwritable { marker: marker.clone(), error: error.into() }
+        })?;
+    }
     let has_others = config.cluster.brokers.len() > 1;
     if is_founded && !has_identity(directories) && !has_others {
         return Err(StartError::ClusterGone {
@@ -59,30 +63,16 @@ pub(super) fn check(config: &Config, directories: &[PathBuf]) -> Result<bool, St
     Ok(config.cluster.join || is_founded && has_others)
 }
 
-/// Writes the marker as soon as the cluster has its first lanes. Returns the thread that waits for them, if any.
-pub(crate) fn write_when_founded(
-    config: &Config,
-    cluster: ClusterId,
-    monitor: &Arc<Monitor>,
-) -> io::Result<Option<PeriodicThread>> {
+/// Returns the function that writes the marker, if it is missing. Call that once the cluster has its first lanes.
+pub(crate) fn writer(config: &Config, cluster: ClusterId) -> Option<impl FnOnce() + Send + use<>> {
     let (marker, text) = (config.cluster.marker.clone(), text_of(cluster));
-    if marker.as_os_str().is_empty() || fs::read_to_string(&marker).is_ok_and(|old| old == text) {
-        return Ok(None);
-    }
-
-    let monitor = Arc::clone(monitor);
-    let work = move || {
-        if !monitor.results().is_ok_and(|results| !results.view.state().lanes().is_empty()) {
-            return POLL_INTERVAL;
-        }
+    let is_missing = !fs::read_to_string(&marker).is_ok_and(|old| old == text);
+    (is_missing && !marker.as_os_str().is_empty()).then_some(move || {
         if let Err(error) = corelog_keys::replace_file(&marker, text.as_bytes()) {
             tracing::warn!(
                 "{error} Without this marker, brokers that lose all their data form a new cluster: set \
                  `cluster.marker` to a writable path outside the data disks."
             );
         }
-        Duration::MAX
-    };
-    // A standalone broker has its lanes by now, so it is marked before its startup completes.
-    PeriodicThread::start("corelog-marker", work(), work).map(Some)
+    })
 }

@@ -100,13 +100,14 @@ impl Monitor {
             (files > files_max / 5 * 4).then_some(Fault::OpenFilesScarce { files, files_max });
     }
 
-    /// Evaluates now, and then periodically from a thread.
+    /// Evaluates now, and then periodically from a thread. Calls `on_founded` once the cluster has its first lanes.
     pub(crate) fn start(
         self: Arc<Self>,
         shards: Vec<ShardHandle>,
         keyring: Option<Arc<Keyring>>,
         groups_max: usize,
         mut throttle_watch: ThrottleWatch,
+        mut on_founded: Option<impl FnOnce() + Send + 'static>,
     ) -> io::Result<PeriodicThread> {
         self.lock().shards.clone_from(&shards);
         self.lock().keyring = keyring;
@@ -121,6 +122,10 @@ impl Monitor {
             let disk_faults = throttle_watch.sample(&Cgroup::of_this_process());
             let membership = self.run_round(&shards, depth, disk_faults);
             rounds += u64::from(membership.is_some() && has_inventory == is_due);
+            if let Some(call) = on_founded.take_if(|_| !self.lock().view.state().lanes().is_empty())
+            {
+                call();
+            }
             if membership == Some(Membership::Starting) { STARTING_INTERVAL } else { INTERVAL }
         };
         PeriodicThread::start("corelog-health", work(), work)

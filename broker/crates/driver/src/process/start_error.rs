@@ -113,6 +113,11 @@ pub enum StartError {
     )]
     ClusterGone { path: PathBuf, marker: PathBuf },
     #[error(
+        "Cannot write {marker} ({error}), which keeps brokers that lose their data from forming a second cluster: \
+         set `cluster.marker` to a writable path outside the data disks."
+    )]
+    MarkerUnwritable { marker: PathBuf, error: io::Error },
+    #[error(
         "Data directory {path} is empty, and the disk that /etc/fstab lists for {mount_point} is \
          not mounted: mount it, or remove it from /etc/fstab."
     )]
@@ -176,6 +181,7 @@ impl StartError {
             Self::IdentityDamaged { .. } => FatalReason::IdentityDamaged,
             Self::Directory { .. }
             | Self::ClusterGone { .. }
+            | Self::MarkerUnwritable { .. }
             | Self::DataGone { .. }
             | Self::MetadataGone { .. }
             | Self::RecoveryUnfinished { .. }
