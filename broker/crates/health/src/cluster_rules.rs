@@ -332,8 +332,6 @@ fn has_failed_log(cx: &Evaluation<'_>, broker: BrokerId, lane: LaneId) -> bool {
     report.is_some_and(|report| report.faults.iter().any(is_failure) && !report.has_lost_file(lane))
 }
 
-/// Reports lanes that have too few replicas although the cluster could provide more. This happens when brokers have
-/// joined or a change was interrupted.
 /// Reports the lanes in which a quorum has entries that it cannot repair.
 fn check_lost_entries(cx: &mut Evaluation<'_>) {
     let mut replicas: BTreeMap<LaneId, Vec<bool>> = BTreeMap::new();
@@ -359,6 +357,8 @@ fn check_lost_entries(cx: &mut Evaluation<'_>) {
     }
 }
 
+/// Reports lanes that have too few replicas although the cluster could provide more. This happens when brokers have
+/// joined or a change was interrupted.
 fn check_replica_count(cx: &mut Evaluation<'_>) {
     let state = cx.facts.view.state();
     let brokers = state.brokers().filter(|broker| !state.is_draining(broker.id)).count();

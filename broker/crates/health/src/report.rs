@@ -445,6 +445,13 @@ variants!(SlowCause {
     2 => Disk,
     3 => Network,
 });
+impl Fault {
+    /// Whether brokers below cluster version 6 cannot decode this fault.
+    pub fn needs_version_6(&self) -> bool {
+        matches!(self, Self::EntriesLost { .. } | Self::QueueHoldsRetention { .. })
+    }
+}
+
 variants!(Fault {
     1 => LogFailed { lane, directory },
     2 => LogFull { directory },

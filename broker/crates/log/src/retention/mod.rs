@@ -109,7 +109,7 @@ impl Retainer {
         self.aged.get(&partition).copied()
     }
 
-    /// Called when a partition's retention has changed, or the partition is gone.
+    /// Called when a partition's retention has changed, the partition is gone, or its queues have missed the event.
     pub fn forget_aged(&mut self, partition: PartitionId) {
         self.aged.remove(&partition);
     }

@@ -49,6 +49,11 @@ impl Log {
         self.retention.aged_end(partition)
     }
 
+    /// Makes the next search for old records report this partition again.
+    pub fn forget_aged(&mut self, partition: PartitionId) {
+        self.retention.forget_aged(partition);
+    }
+
     /// Encodes this leader's committed log starts, for a follower's [`Self::adopt_log_starts`]. If the lane has a
     /// bucket, the local starts are included too. The leader must be serving.
     pub fn committed_log_starts(&self) -> Vec<u8> {

@@ -188,7 +188,7 @@ impl ShardState {
                 }
             },
             LogEvent::LogStartMoved => {}
-            LogEvent::JobsAged(partition) => self.queues().on_jobs_aged(cx, partition),
+            LogEvent::JobsAged(partition) => self.queues().on_jobs_aged(cx, lane, partition),
             LogEvent::Resumed => self.on_log_open(cx, lane),
             LogEvent::LaneReadDone { read, from, answer, pieces } => {
                 self.on_follower_read(cx, lane, read, from, answer, pieces);

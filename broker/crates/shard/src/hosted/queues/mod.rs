@@ -425,8 +425,11 @@ impl QueuesHandler<'_> {
     }
 
     /// Loads and runs a partition's queues, even if they have no workers, because retention waits for them.
-    pub fn on_jobs_aged(&mut self, cx: &mut Cx<'_>, partition: PartitionId) {
-        let Some(leadership) = self.follow_leadership(cx, partition) else { return };
+    pub fn on_jobs_aged(&mut self, cx: &mut Cx<'_>, lane: LaneIndex, partition: PartitionId) {
+        let Some(leadership) = self.follow_leadership(cx, partition) else {
+            // The lane does not serve yet, so let its next search report the records again.
+            return self.lanes[lane].log_mut().forget_aged(partition);
+        };
         let Queues { hosted, schedule, .. } = &mut *self.queues;
         let lane = &mut self.lanes[leadership.lane];
         load(hosted, schedule, cx, lane, partition, leadership, &Account::Reserve);

@@ -7,7 +7,6 @@ use corelog_api::{Refusal, Reply, Rights, Subject, queue_reply_bytes};
 use corelog_base::account::{Account, Charge, Use};
 use corelog_base::io::task::Pending;
 use corelog_base::io::time::{Monotonic, Nanos, Now};
-use corelog_base::limits::CLUSTER_VERSION_0_7;
 use corelog_controller::{Change, State, Topic};
 use corelog_coordinator::queue::{
     Availability, Context, DeletedQueues, Grant, Journal, Progress, Queue, READ_BYTES_MAX, Record,
@@ -70,8 +69,9 @@ pub struct PartitionQueues {
     pub payer: Account,
     pub dead_letters: DeadLetters,
     pub key_order: KeyOrder,
-    /// Whether retention waits because this partition does not have all the queues of its topic yet.
-    pub awaits_queue: bool,
+    /// The queue whose unfinished jobs keep retention waiting, if any. The name is empty if this partition does not have
+    /// all the queues of its topic yet.
+    pub retention_holder: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -82,7 +82,7 @@ pub struct ActiveQueue {
     pub charges: QueueCharges,
     bucket_read: Option<BucketRead>,
     stall: Stall,
-    pub problems: Problems,
+    problems: Problems,
     /// The metadata version from which the queue got its group configs. `None` means that the configs must be
     /// reapplied.
     configs_version: Option<u64>,
@@ -318,7 +318,7 @@ impl PartitionQueues {
     pub fn is_at_rest(&self) -> bool {
         self.queues.values().all(|ActiveQueue { queue, problems, .. }| {
             queue.leased_count() == 0 && !queue.is_rejecting() && !problems.has_any()
-        }) && !self.awaits_queue
+        }) && self.retention_holder.is_none()
     }
 
     /// True if no queue has workers and at least one account is out of capacity: either a queue's account or the `host`
@@ -346,20 +346,19 @@ impl PartitionQueues {
     }
 
     pub fn has_problems(&self) -> bool {
-        self.awaits_queue || self.queues.values().any(|active| active.problems.has_any())
+        self.retention_holder.is_some()
+            || self.queues.values().any(|active| active.problems.has_any())
     }
 
     /// The problems of the queues, for the health check. `index` is the partition's number within its topic.
     pub fn faults(&self, cx: &Cx<'_>, topic: &Topic, index: u32) -> Vec<Fault> {
         let now = cx.now.monotonic;
-        let mut faults = Vec::new();
-        if self.awaits_queue && cx.view.state().settings().version >= CLUSTER_VERSION_0_7 {
-            faults.push(Fault::QueueHoldsRetention {
-                name: "".into(),
-                topic: topic.name.clone(),
-                index,
-            });
-        }
+        let holds = |name: &str| Fault::QueueHoldsRetention {
+            name: name.into(),
+            topic: topic.name.clone(),
+            index,
+        };
+        let mut faults = Vec::from_iter(self.retention_holder.as_deref().map(holds));
         for (name, ActiveQueue { queue, stall, problems, .. }) in &self.queues {
             faults.extend(problems.faults(cx, topic, index, name));
             if stall.is_reported() {

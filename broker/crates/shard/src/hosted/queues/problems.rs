@@ -1,7 +1,7 @@
 //! Monitors one queue for the problems that the health check reports.
 
 use corelog_base::io::time::{Monotonic, Nanos};
-use corelog_base::limits::{CLUSTER_VERSION_0_5, CLUSTER_VERSION_0_7};
+use corelog_base::limits::CLUSTER_VERSION_0_5;
 use corelog_controller::Topic;
 use corelog_coordinator::queue::{Context, Queue};
 use corelog_health::report::Fault;
@@ -20,8 +20,6 @@ pub struct Problems {
     unread_count: u64,
     expired: Losses,
     unreadable: Losses,
-    /// Whether an unfinished job keeps the partition from deleting records that are past their retention.
-    pub holds_retention: bool,
 }
 
 /// Tracks one of the queue's lost-job totals.
@@ -40,7 +38,6 @@ impl Problems {
             unread_count: 0,
             expired: Losses::new(queue.expired_total()),
             unreadable: Losses::new(queue.unreadable_total()),
-            holds_retention: false,
         }
     }
 
@@ -60,9 +57,7 @@ impl Problems {
 
     /// Whether dropping the queue from memory would clear a reported problem prematurely.
     pub fn has_any(&self) -> bool {
-        self.out_of_memory_since.is_some()
-            || self.holds_retention
-            || self.expired.recent + self.unreadable.recent > 0
+        self.out_of_memory_since.is_some() || self.expired.recent + self.unreadable.recent > 0
     }
 
     /// Returns the queue's problems. `index` is the partition's number within its topic.
@@ -78,14 +73,6 @@ impl Problems {
             } else {
                 faults.push(Fault::QueueOutOfMemory { name, topic, index });
             }
-        }
-
-        if self.holds_retention && cx.view.state().settings().version >= CLUSTER_VERSION_0_7 {
-            faults.push(Fault::QueueHoldsRetention {
-                name: name.into(),
-                topic: topic.name.clone(),
-                index,
-            });
         }
 
         // In a compacted topic, removed jobs do not count as lost. Compaction removes a job only if a later job

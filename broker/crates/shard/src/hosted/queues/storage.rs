@@ -18,7 +18,6 @@ use corelog_base::io::time::{Monotonic, Nanos};
 use corelog_controller::{Change, Topic};
 use corelog_protocol::access::Operation;
 use corelog_protocol::checksum::crc32c;
-use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{CleanupPolicy, is_redrive_queue};
 
 use super::partition::{ActiveQueue, PartitionQueues, PartitionQueuesHandler};
@@ -172,24 +171,23 @@ impl PartitionQueuesHandler<'_> {
         let partition = self.context.partition;
         let Some(topic) = cx.view.state().stored_topic_of(partition) else { return };
         let aged_end = lane.log().aged_end(partition).unwrap_or_default();
-        // A topic with the policy `queue` has a retention only if its jobs are meant to expire.
-        let keeps_jobs = topic.settings.cleanup.policy != CleanupPolicy::Queue;
+        let queues = &self.state.queues;
 
         // An added partition gets its queues from their workers. Until then, all its records are unfinished jobs.
-        self.state.awaits_queue = keeps_jobs
-            && self.context.readable.start < aged_end
-            && ![0, digest_of(cx, &job_queue_names(&self.state.queues))]
-                .contains(&topic.queues_digest);
+        let lacks_queues = || {
+            topic.queues_digest != 0
+                && topic.queues_digest != digest_of(cx, &job_queue_names(queues))
+        };
+        let start = self.context.readable.start;
+        let missing = (start < aged_end && lacks_queues()).then(|| (start, "".into()));
+        let firsts = queues.iter().map(|(name, active)| (active.queue.first_unfinished(), name));
+        let holders = firsts.filter(|(first, name)| *first < aged_end && !is_redrive_queue(name));
+        let holder = missing.or(holders.min().map(|(first, name)| (first, Arc::clone(name))));
 
-        let mut end = if self.state.awaits_queue { Offset(0) } else { aged_end };
-        for (name, active) in &mut self.state.queues {
-            let first = active.queue.first_unfinished();
-            active.problems.holds_retention =
-                keeps_jobs && first < aged_end && !is_redrive_queue(name);
-            if active.problems.holds_retention {
-                end = end.min(first);
-            }
-        }
+        // A topic with the policy `queue` has a retention only if its jobs are meant to expire.
+        let holder = holder.filter(|_| topic.settings.cleanup.policy != CleanupPolicy::Queue);
+        let end = holder.as_ref().map_or(aged_end, |(first, _)| *first);
+        self.state.retention_holder = holder.map(|(_, name)| name);
         if self.context.journal.backlog() == 0 {
             lane.log_mut().delete_before_at_next_tick(partition, end);
         }
