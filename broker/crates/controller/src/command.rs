@@ -99,7 +99,7 @@ pub enum Command {
     Boot {
         lanes: Vec<Arc<[LaneReplica]>>,
     },
-    /// Like `Boot`, and also sets `ClusterSettings::founding`.
+    /// Like `Boot`, and also sets `State::founding`.
     Found {
         founding: u64,
         lanes: Vec<Arc<[LaneReplica]>>,

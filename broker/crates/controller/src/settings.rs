@@ -1,8 +1,8 @@
-//! Cluster-wide settings, which are stored in the metadata.
+//! Cluster-wide settings that an operator can change at runtime.
 
-use corelog_base::codec::{DecodeError, Field, Reader, Writer};
+use corelog_base::codec::fields;
 use corelog_base::limits::{
-    CLUSTER_VERSION_0_7, COPY_BYTES_PER_SECOND_DEFAULT, COPY_BYTES_PER_SECOND_MIN, REPLICAS_MAX,
+    COPY_BYTES_PER_SECOND_DEFAULT, COPY_BYTES_PER_SECOND_MIN, REPLICAS_MAX,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,19 +16,11 @@ pub struct ClusterSettings {
     /// The rate at which a replica is copied to another broker or disk. The lane's new entries do not count toward this
     /// rate.
     pub copy_bytes_per_second: u64,
-    /// A random number that tells this cluster from others with the same configured id. It is 0 if the cluster was
-    /// founded below cluster version 6, and never changes.
-    pub founding: u64,
 }
 
 impl Default for ClusterSettings {
     fn default() -> Self {
-        Self {
-            version: 1,
-            replicas: None,
-            copy_bytes_per_second: COPY_BYTES_PER_SECOND_DEFAULT,
-            founding: 0,
-        }
+        Self { version: 1, replicas: None, copy_bytes_per_second: COPY_BYTES_PER_SECOND_DEFAULT }
     }
 }
 
@@ -47,18 +39,4 @@ pub fn replicas_possible(wanted: usize, brokers: usize) -> usize {
     count - usize::from(count.is_multiple_of(2))
 }
 
-impl Field for ClusterSettings {
-    fn write(&self, writer: &mut Writer) {
-        writer.put(&(self.version, (self.replicas, self.copy_bytes_per_second)));
-        if self.version >= CLUSTER_VERSION_0_7 {
-            writer.u64(self.founding);
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        let (version, (replicas, copy_bytes_per_second)) = reader.get()?;
-        let founding = if version >= CLUSTER_VERSION_0_7 { reader.u64()? } else { 0 };
-        let settings = Self { version, replicas, copy_bytes_per_second, founding };
-        settings.is_valid().then_some(settings).ok_or(DecodeError)
-    }
-}
+fields!(ClusterSettings { version, replicas, copy_bytes_per_second } if ClusterSettings::is_valid);

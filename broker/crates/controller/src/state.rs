@@ -103,6 +103,8 @@ pub struct State {
     topic_by_name: RedBlackTreeMapSync<Box<str>, TopicId>,
     /// The topics that are in their grace period.
     deleted: DeletedTopics,
+    /// See [`Self::founding`].
+    founding: u64,
     /// The names under which Kafka consumers may have positions.
     read_names: RedBlackTreeMapSync<NameKey, ReadName>,
     /// See [`Self::last_undelete`].
@@ -586,7 +588,8 @@ impl State {
         // All checks are above this line, because a rejected command must change nothing.
         let mut topic = Topic::clone(topic);
         self.config_bytes = config_bytes;
-        // Only the `queue` policy has marks, and clears the digest before a queue is created. So the leader sends both anew.
+        // Marks exist only under the `queue` policy, so a policy change clears them and the digest. The leader of
+        // partition 0 then sends both again.
         if topic.settings.cleanup.policy != settings.cleanup.policy {
             self.config_bytes -= topic.mark_bytes();
             topic.queues_digest = 0;

@@ -23,7 +23,7 @@ pub struct Partition {
 /// The cluster id that Kafka clients see, also within topic ids. It differs from that of an earlier cluster that was
 /// founded under the same `configured` id.
 pub fn kafka_cluster(configured: ClusterId, metadata: &State) -> ClusterId {
-    ClusterId(configured.0 ^ u128::from(metadata.settings().founding) << u64::BITS)
+    ClusterId(configured.0 ^ u128::from(metadata.founding()) << u64::BITS)
 }
 
 /// Returns the cluster's id as Kafka prints it: 22 characters.

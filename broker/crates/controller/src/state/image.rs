@@ -7,13 +7,12 @@
 //! count u32, count x broker | count u32, count x id u32          removed brokers
 //! count u32, count x id u32                                      draining brokers
 //! first lanes u32 | cluster version u16 | replicas u8 (0: not set) | bytes per second of copies u64
-//! founding u64                                                   from cluster version 6 on
 //! count u32, count x lane                                        lanes 1, 2, 3, ...
-//! for each lane: has_loss u8                                     from cluster version 6 on
+//! founding u64 | for each lane: has_loss u8                      from cluster version 6 on
+//! count u32, count x (checksum of a name u32, topic u32, bound u64, until i64)      from cluster version 6 on
 //! for each lane: 0 u8, or 1 u8 (made for) or 2 u8 (given to) and a pool's name    only with pools
 //! count u32, count x (broker u32, incarnation u64, version u64, count u32, count x lane u32)    only with admissions
 //! count u32, count x topic | count u32, count x (first u32, count u32)      purged partitions
-//! count u32, count x (checksum of a name u32, topic u32, bound u64, until i64)      from cluster version 6 on
 //! last_undelete u32 | count u32, count x deleted topic           only with deleted topics, or after an undelete
 //! count u32, count x (group, configs), see `group_configs.rs`    only with groups
 //! count u32, count x (account, count u32, count x item)          only with holders. item: topic u32, or 0 u32 and a group
@@ -39,7 +38,7 @@ use corelog_base::limits::CLUSTER_VERSION_0_7;
 use corelog_protocol::access::Principal;
 use corelog_protocol::ids::{LaneId, Offset, TopicId};
 
-use super::read_names::BOUND_MAX;
+use super::read_names::{BOUND_MAX, NAMES_MAX, NameKey, ReadName};
 use super::{Resource, State};
 use crate::command::{read_group, read_marks};
 use crate::config::TopicConfigs;
@@ -74,6 +73,7 @@ const VERSION_MAX: u64 = 1 << 62;
 impl State {
     /// Encodes the whole state.
     pub fn image(&self) -> Vec<u8> {
+        let version = self.settings.version;
         let has_access = self.access.version() > 0;
         let has_groups = !self.group_configs.is_empty();
         let has_holders = !self.holders.is_empty();
@@ -100,8 +100,10 @@ impl State {
         writer.put(&self.settings);
         writer.u32(self.lanes.len() as u32);
         self.lanes.iter().for_each(|lane| lane.write(&mut writer));
-        if self.settings.version >= CLUSTER_VERSION_0_7 {
+        if version >= CLUSTER_VERSION_0_7 {
+            writer.u64(self.founding);
             self.lanes.iter().for_each(|lane| writer.put(&lane.has_loss));
+            writer.put(&Vec::from_iter(self.read_names.iter().map(|(key, read)| (*key, *read))));
         }
         if has_pools {
             self.lanes.iter().for_each(|lane| writer.put(&lane.class.purpose));
@@ -111,18 +113,13 @@ impl State {
         }
 
         writer.u32(self.topics.size() as u32);
-        self.topics
-            .values()
-            .for_each(|topic| write_topic(&mut writer, topic, Assignments::of(self)));
+        self.topics.values().for_each(|topic| write_topic(&mut writer, topic, version));
 
         writer.put(&self.purged);
-        self.write_read_names(&mut writer);
         if has_deleted {
             writer.u32(self.last_undelete);
             writer.u32(self.deleted.count() as u32);
-            self.deleted
-                .iter()
-                .for_each(|deleted| write_deleted(&mut writer, deleted, Assignments::of(self)));
+            self.deleted.iter().for_each(|deleted| write_deleted(&mut writer, deleted, version));
         }
         if has_groups {
             writer.u32(self.group_configs.size() as u32);
@@ -162,16 +159,22 @@ impl State {
         state.draining = reader.get()?;
         state.first_lanes = reader.u32()?;
         state.settings = reader.get()?;
+        let version = state.settings.version;
         state.is_healing_paused = parts & HEALING_PAUSED != 0;
         let mut ids = (1..).map(LaneId);
         state.lanes = Arc::new(reader.list(|reader| {
             let id = ids.next().ok_or(DecodeError)?;
             LaneRecord::read(id, reader)
         })?);
-        if state.settings.version >= CLUSTER_VERSION_0_7 {
+        if version >= CLUSTER_VERSION_0_7 {
+            state.founding = reader.u64()?;
             for lane in Arc::make_mut(&mut state.lanes) {
                 lane.has_loss = reader.get()?;
             }
+            let reads = reader.get_if(|reads: &Vec<(NameKey, ReadName)>| {
+                reads.len() <= NAMES_MAX && reads.is_sorted_by(|(one, _), (next, _)| one < next)
+            })?;
+            state.read_names = reads.into_iter().collect();
         }
         if parts & WITH_POOLS != 0 {
             state.read_lane_classes(&mut reader)?;
@@ -195,7 +198,7 @@ impl State {
 
         // Indexes and counts are not serialized, so rebuild them from the topics.
         state.partition_counts = vec![0; state.lanes.len()];
-        let topics = reader.list(|reader| read_topic(reader, Assignments::of(&state)))?;
+        let topics = reader.list(|reader| read_topic(reader, version))?;
         let mut last = TopicId(0);
         for topic in topics {
             state.index_partitions(&topic, last)?;
@@ -212,7 +215,6 @@ impl State {
         }
 
         state.purged = reader.get()?;
-        state.decode_read_names(&mut reader)?;
         if parts & WITH_DELETED != 0 {
             state.read_deleted_topics(&mut reader)?;
         }
@@ -272,7 +274,7 @@ impl State {
     fn read_deleted_topics(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
         self.last_undelete = reader.get_if(|generation| *generation < self.next_topic)?;
         let mut last = TopicId(0);
-        for deleted in reader.list(|reader| read_deleted(reader, Assignments::of(self)))? {
+        for deleted in reader.list(|reader| read_deleted(reader, self.settings.version))? {
             self.index_partitions(&deleted.topic, last)?;
             last = deleted.topic.id;
             self.deleted.insert(deleted);
@@ -319,45 +321,19 @@ impl State {
 
 fields!(PartitionRange { first, count });
 
-/// How the lane assignments of a topic are encoded.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Assignments {
-    /// Each ends with four zero bytes.
-    Padded,
-    /// From cluster version 6 on. Without the padding, the largest state has space for the names that are being read.
-    Packed,
-}
-
-impl Assignments {
-    fn of(state: &State) -> Self {
-        if state.settings.version >= CLUSTER_VERSION_0_7 { Self::Packed } else { Self::Padded }
-    }
-
-    fn write(self, writer: &mut Writer, all: &[LaneAssignment]) {
-        writer.u32(all.len() as u32);
-        for assignment in all {
-            writer.put(&(assignment.lane, assignment.epoch_base));
-            if self == Self::Padded {
-                writer.u32(0);
-            }
-        }
-    }
-
-    fn read(self, reader: &mut Reader<'_>) -> Result<Vec<LaneAssignment>, DecodeError> {
-        reader.list(|reader| {
-            let (lane, epoch_base) = reader.get()?;
-            let is_valid = self == Self::Packed || reader.u32()? == 0;
-            is_valid.then_some(LaneAssignment { lane, epoch_base }).ok_or(DecodeError)
-        })
-    }
-}
-
-fn write_topic(writer: &mut Writer, topic: &Topic, assignments: Assignments) {
+fn write_topic(writer: &mut Writer, topic: &Topic, version: u16) {
     writer.u32(topic.id.0);
     writer.text(&topic.name);
     writer.put(&topic.configs);
     writer.put(&topic.ranges);
-    assignments.write(writer, &topic.assignments);
+    writer.u32(topic.assignments.len() as u32);
+    for assignment in &topic.assignments {
+        writer.put(&(assignment.lane, assignment.epoch_base));
+        // Without this padding, the largest state has space for the names that are being read.
+        if version < CLUSTER_VERSION_0_7 {
+            writer.u32(0);
+        }
+    }
 
     let has_digest = topic.queues_digest != 0;
     let has_marks = !topic.queue_marks.is_empty();
@@ -387,12 +363,16 @@ fn write_topic(writer: &mut Writer, topic: &Topic, assignments: Assignments) {
     }
 }
 
-fn read_topic(reader: &mut Reader<'_>, assignments: Assignments) -> Result<Topic, DecodeError> {
+fn read_topic(reader: &mut Reader<'_>, version: u16) -> Result<Topic, DecodeError> {
     let id = TopicId(reader.u32()?);
     let name: Box<str> = reader.text()?.into();
     let configs: TopicConfigs = reader.get()?;
     let ranges: Vec<PartitionRange> = reader.get()?;
-    let links = assignments.read(reader)?;
+    let links = reader.list(|reader| {
+        let (lane, epoch_base) = reader.get()?;
+        let is_valid = version >= CLUSTER_VERSION_0_7 || reader.u32()? == 0;
+        is_valid.then_some(LaneAssignment { lane, epoch_base }).ok_or(DecodeError)
+    })?;
     let partitions = u32::try_from(links.len()).map_err(|_| DecodeError)?;
     let count = ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
     let settings = configs.settings(partitions);
@@ -433,20 +413,17 @@ fn read_topic(reader: &mut Reader<'_>, assignments: Assignments) -> Result<Topic
     })
 }
 
-fn write_deleted(writer: &mut Writer, deleted: &DeletedTopic, assignments: Assignments) {
-    write_topic(writer, &deleted.topic, assignments);
+fn write_deleted(writer: &mut Writer, deleted: &DeletedTopic, version: u16) {
+    write_topic(writer, &deleted.topic, version);
     writer.u64(deleted.version);
     writer.put(&(deleted.deleted_at, deleted.expires_at));
     writer.put(&deleted.holder);
     write_optional(writer, &deleted.creator);
 }
 
-fn read_deleted(
-    reader: &mut Reader<'_>,
-    assignments: Assignments,
-) -> Result<DeletedTopic, DecodeError> {
+fn read_deleted(reader: &mut Reader<'_>, version: u16) -> Result<DeletedTopic, DecodeError> {
     let deleted = DeletedTopic {
-        topic: Arc::new(read_topic(reader, assignments)?),
+        topic: Arc::new(read_topic(reader, version)?),
         version: reader.u64()?,
         deleted_at: reader.get()?,
         expires_at: reader.get()?,

@@ -17,6 +17,12 @@ use crate::lane::{
 };
 
 impl State {
+    /// A random number that tells this cluster from others with the same configured id. It is 0 if the cluster was
+    /// founded below cluster version 6, and never changes.
+    pub fn founding(&self) -> u64 {
+        self.founding
+    }
+
     pub(super) fn boot(&mut self, founding: u64, lanes: &[Arc<[LaneReplica]>]) -> Outcome {
         if !self.lanes.is_empty() {
             return Outcome::Invalid;
@@ -27,7 +33,7 @@ impl State {
                 let supported = self.brokers.iter().map(|broker| broker.cluster_version).min();
                 self.settings.version = supported.unwrap_or(self.settings.version);
                 if self.settings.version >= CLUSTER_VERSION_0_7 {
-                    self.settings.founding = founding;
+                    self.founding = founding;
                 }
                 Outcome::Done(TopicId(0))
             }

@@ -33,7 +33,7 @@ impl State {
     /// The naming of brokers without a `tls.principal`: the whole subject, because certificates of different units may
     /// share a common name. A cluster that was founded below version 6 has its ACL rules for common names.
     fn default_naming(&self) -> &'static CertificateNaming {
-        if self.settings.founding == 0 { &CertificateNaming::CommonName } else { &WHOLE_SUBJECT }
+        if self.founding == 0 { &CertificateNaming::CommonName } else { &WHOLE_SUBJECT }
     }
 
     /// The setting of a broker with these configured options. The default is unknown until the cluster is founded.

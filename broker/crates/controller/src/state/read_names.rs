@@ -5,7 +5,7 @@
 //! jump. Leaders report the topics that are read in advance, because a producer can recreate a topic within milliseconds
 //! of its deletion.
 
-use corelog_base::codec::{DecodeError, Reader, Writer, fields};
+use corelog_base::codec::fields;
 use corelog_base::io::time::Wall;
 use corelog_base::limits::{CLUSTER_VERSION_0_7, TOPICS_MAX};
 use corelog_protocol::checksum::crc32c;
@@ -101,22 +101,6 @@ impl State {
             .map(|(_, read)| read.bound)
             .max()
             .unwrap_or_default()
-    }
-
-    pub(super) fn write_read_names(&self, writer: &mut Writer) {
-        if self.settings.version >= CLUSTER_VERSION_0_7 {
-            writer.put(&Vec::from_iter(self.read_names.iter().map(|(key, read)| (*key, *read))));
-        }
-    }
-
-    pub(super) fn decode_read_names(&mut self, reader: &mut Reader<'_>) -> Result<(), DecodeError> {
-        if self.settings.version >= CLUSTER_VERSION_0_7 {
-            let reads = reader.get_if(|reads: &Vec<(NameKey, ReadName)>| {
-                reads.len() <= NAMES_MAX && reads.is_sorted_by(|(one, _), (next, _)| one < next)
-            })?;
-            self.read_names = reads.into_iter().collect();
-        }
-        Ok(())
     }
 }
 

@@ -88,7 +88,7 @@ fn topic_info(
             NameTag::UNSTATED
         },
         delete_grace_ms: 0,
-        founding: view.state().settings().founding,
+        founding: view.state().founding(),
         id: topic.id,
         name: topic.name.to_string(),
         settings: WireSettings {

@@ -23,8 +23,7 @@ const SOFTWARE: &str = concat!("corelogd ", env!("CARGO_PKG_VERSION"));
 fn check_destination(cx: &Cx<'_>, hello: &Hello) -> Result<(), Refusal> {
     let state = cx.view.state();
     let has_metadata = !state.lanes().is_empty();
-    if has_metadata && hello.founding.is_some_and(|founding| founding != state.settings().founding)
-    {
+    if has_metadata && hello.founding.is_some_and(|founding| founding != state.founding()) {
         return Err(Refusal::new(
             ErrorCode::WrongCluster,
             "this is a new cluster, without the records that this client has seen: restart the client",
