@@ -239,13 +239,8 @@ impl LocalCluster {
 
     /// Stops all brokers gracefully. The result is [`Shutdown::TimedOut`] if that of any broker is.
     pub fn stop(mut self) -> Shutdown {
-        let mut shutdown = Shutdown::Graceful;
-        for broker in self.brokers.iter_mut().filter_map(Option::take) {
-            if broker.stop() == Shutdown::TimedOut {
-                shutdown = Shutdown::TimedOut;
-            }
-        }
-        shutdown
+        let brokers = self.brokers.iter_mut().filter_map(Option::take);
+        brokers.map(Broker::stop).max().unwrap_or(Shutdown::Graceful)
     }
 
     pub fn brokers(&self) -> &[Option<Broker>] {

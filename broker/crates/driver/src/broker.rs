@@ -94,7 +94,7 @@ pub struct Driver {
 }
 
 /// How [`Driver::stop`] ended.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Shutdown {
     /// Everything that the broker has acknowledged is durable.
     Graceful,

@@ -52,7 +52,6 @@ pub struct Leader {
     /// Time of the last progress report to the controller, together with the followers that the report listed as caught
     /// up.
     pub last_report: Option<(Monotonic, Vec<BrokerId>)>,
-    appointed_at: Monotonic,
     last_tick: Monotonic,
     recent_ends: RecentEnds,
     /// Whether this leader's own disk keeps up with its log.
@@ -89,7 +88,6 @@ impl Leader {
             quorum_memory_end: Lsn(0),
             awaited_memory_end: Lsn(0),
             last_report: None,
-            appointed_at: now,
             last_tick: now,
             recent_ends: RecentEnds::default(),
             own_catch_up: CatchUp::CaughtUp { since: now },
@@ -98,11 +96,6 @@ impl Leader {
             append_pause: AppendPause::None,
             confirmation: Confirmation::default(),
         }
-    }
-
-    /// When this replica took the leader role.
-    pub fn appointed_at(&self) -> Monotonic {
-        self.appointed_at
     }
 
     pub fn is_serving(&self) -> bool {

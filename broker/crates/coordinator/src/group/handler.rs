@@ -195,17 +195,11 @@ impl GroupHandler<'_> {
         let used_at = self.cx.now.wall.max(self.group.header.used_at);
         let mut header = Header { epoch, used_at, ..self.group.header };
         if self.group.is_void() {
+            // Use the slowest broker's clock, so that every later record counts as new. Add 1 ms, so that records
+            // appended earlier in this same millisecond do not.
+            let slowest_ms = self.cx.now.wall.0.saturating_sub_unsigned(self.cx.clock_lead_ms);
             header.beginning = Beginning {
-                // Use the slowest broker's clock, so that every later record counts as new. Add 1 ms, so that records
-                // appended earlier in this same millisecond do not.
-                at: Wall(
-                    self.cx
-                        .now
-                        .wall
-                        .0
-                        .saturating_sub_unsigned(self.cx.clock_lead_ms)
-                        .saturating_add(1),
-                ),
+                at: Wall(slowest_ms.saturating_add(1)),
                 first_new_partition: self.cx.metadata.next_partition(),
             };
         }

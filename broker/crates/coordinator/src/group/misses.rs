@@ -36,7 +36,8 @@ impl GroupHandler<'_> {
                 |range: &Range<Offset>| jumps.count(range.start..range.end.min(log_start));
             lost_now = deleted(&skipped);
 
-            // A consumer that has not started anew was ahead of its commit, and has read the deleted records.
+            // Without a recorded start, the consumer never reset its position: it had read the deleted records, but not
+            // committed them.
             let missed =
                 old.offset..offset_at.filter(|start| *start <= new.offset).unwrap_or_default();
             if deleted(&missed) > 0 {

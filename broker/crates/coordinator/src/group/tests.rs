@@ -203,7 +203,7 @@ fn jump_of_the_wall_clock_suspends_expiry_for_a_retention_period() {
         let now =
             Now { monotonic: Monotonic(hours * HOUR * 1_000_000), wall: Wall(wall * HOUR as i64) };
         watch.observe(now);
-        watch.trusted_ms(now) >= GroupSettings::default().offsets_retention_ms_min()
+        watch.trusted_ms(now, true) >= GroupSettings::default().offsets_retention_ms_min()
     });
     assert_eq!(trusted, [false, true, false, false, true]);
 }

@@ -36,8 +36,8 @@ impl WallWatch {
     }
 
     /// The longest retention period that the wall clock may end now. A jump can distort any period that began before it.
-    pub fn trusted_ms(&self, now: Now) -> u64 {
-        if !self.is_steady(now) {
+    pub fn trusted_ms(&self, now: Now, is_clock_confirmed: bool) -> u64 {
+        if !is_clock_confirmed || !self.is_steady(now) {
             return 0;
         }
         let since = |then_ms| monotonic_ms(now).saturating_sub(then_ms);

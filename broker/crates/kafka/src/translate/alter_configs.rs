@@ -16,7 +16,6 @@ use super::changes::{Failure, error_of, make_changes, repeated};
 use super::describe_configs::{
     BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, fixed_group_configs, require_resource,
 };
-use super::leaders::is_empty;
 use super::shortened;
 use super::topics::check_name;
 use crate::message::{
@@ -115,19 +114,14 @@ async fn alter(
 
     // Topics and groups are changed separately. Both lists keep their order, so the results can be merged by type.
     let topics = resources.iter().filter(|resource| resource.resource_type == TOPIC);
-    let mut alterations = Vec::new();
-    for topic in topics {
-        let alteration = async {
-            let mut alter = topic_alteration(&topic.resource_name, changes_of(topic)?, unnamed)?;
-            alter.changes.force = may_compact_after_growth(broker, &alter).await;
-            Ok(match request.validate_only {
-                true => AdminRequest::TopicCheck(TopicEdit::Alter(alter)),
-                false => AdminRequest::call(alter),
-            })
-        };
-        alterations.push(alteration.await);
-    }
-    let mut topic_results = make_changes(broker, alterations.into_iter()).await.into_iter();
+    let alterations = topics.map(|topic| {
+        let alter = topic_alteration(&topic.resource_name, changes_of(topic)?, unnamed)?;
+        Ok(match request.validate_only {
+            true => AdminRequest::TopicCheck(TopicEdit::Alter(alter)),
+            false => AdminRequest::call(alter),
+        })
+    });
+    let mut topic_results = make_changes(broker, alterations).await.into_iter();
 
     let groups = resources.iter().filter(|resource| resource.resource_type == GROUP);
     let alterations = groups.map(|group| {
@@ -147,17 +141,6 @@ async fn alter(
         other => check_unchanged(other, &changes_of(resource)?),
     };
     resources.iter().map(result_of).collect()
-}
-
-/// Whether the change may enable compaction although the topic has gained partitions. That is safe in an empty topic,
-/// where no key has records in two partitions.
-async fn may_compact_after_growth(broker: &Broker, alter: &TopicAlter) -> bool {
-    let sets_policy =
-        alter.configs.iter().any(|change| change.name == ConfigKey::CLEANUP_POLICY.name());
-    match broker.view().topic(&alter.name) {
-        Some(topic) if sets_policy && topic.ranges.len() > 1 => is_empty(broker, topic).await,
-        _ => false,
-    }
 }
 
 fn config_changes(operations: &[Operation]) -> Result<Vec<ConfigChange>, Failure> {

@@ -37,7 +37,7 @@ impl CommitCheck {
                 Some((partition, KafkaError::OFFSET_OUT_OF_RANGE))
             }
             // A member's offsets come from its fetches, and it often commits just once before it gives up a partition.
-            // So its commit must not depend on the partition's leader.
+            // So its commit must not fail for want of the partition's leader.
             None if !is_member && offset > Offset(0) => {
                 Some((partition, KafkaError::COORDINATOR_LOAD_IN_PROGRESS))
             }

@@ -23,8 +23,8 @@ impl Startup {
 
     /// The apparent age from which an entry is certain to be older than `age_ms`.
     pub fn safe_age_ms(startup: Option<Self>, age_ms: u64, now: Monotonic) -> u64 {
-        // A short pause proves little, because an earlier process may already have appended with the wrong clock. It is
-        // good enough only for records that would not outlive the correction anyway.
+        // Even after a short pause the clock may be wrong, because the previous process may have used it too. So skip
+        // the delay only if both the pause and the retention are at most an hour.
         let is_in_doubt = startup.is_some_and(|Self { at, pause_ms }| {
             age_ms.max(pause_ms) > CORRECTION_MS_MAX
                 && now < at + Nanos::from_millis(age_ms.min(CORRECTION_MS_MAX))

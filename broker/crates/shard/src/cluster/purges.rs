@@ -46,9 +46,9 @@ impl Purges {
         broker: BrokerId,
     ) -> Option<Command> {
         self.wall.observe(cx.now);
-        let is_clock_trusted = cx.fitness.is_clock_confirmed
-            && self.wall.trusted_ms(cx.now) >= cx.config.log.delete_grace_ms;
-        let wall = is_clock_trusted.then_some(cx.now.wall);
+        let trusted_ms = self.wall.trusted_ms(cx.now, cx.fitness.is_clock_confirmed);
+        let wall = (cx.fitness.is_clock_confirmed && trusted_ms >= cx.config.log.delete_grace_ms)
+            .then_some(cx.now.wall);
         let purge = self.purger.next_command(state, usage, broker, cx.now.monotonic, wall);
         purge.or_else(|| {
             state.read_names_expiry(cx.now.wall).filter(|_| cx.fitness.is_clock_confirmed)

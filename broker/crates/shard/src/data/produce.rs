@@ -395,7 +395,11 @@ impl ProduceHandler<'_> {
             && new.caller == Caller::Broker
             && matches!(open, Some(TransactionNumber::Atomic(_)));
         if let Some(producer) = producer.as_ref().filter(|_| !is_atomic) {
-            match self.check_sequence(cx, lane, producer, new)? {
+            let mut result = sequences::deduplicate(self.lanes[lane].log(), producer, new);
+            if !matches!(result, DedupResult::New) {
+                result = self.review_sequence(cx, lane, producer, new, result)?;
+            }
+            match result {
                 DedupResult::New => {}
                 DedupResult::Duplicate(known) => {
                     cx.counters.batches_duplicate += 1;

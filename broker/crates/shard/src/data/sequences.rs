@@ -33,24 +33,9 @@ const PRODUCER_TABLE_FULL: Refusal = Refusal {
 };
 
 impl ProduceHandler<'_> {
-    /// Finds out how a batch relates to its producer's earlier ones.
-    #[inline(always)]
-    pub(super) fn check_sequence(
-        &mut self,
-        cx: &mut Cx<'_>,
-        lane: LaneIndex,
-        producer: &ProducerInfo,
-        new: &NewBatch,
-    ) -> Result<DedupResult, NotAppended> {
-        match deduplicate(self.lanes[lane].log(), producer, new) {
-            DedupResult::New => Ok(DedupResult::New),
-            result => self.review_sequence(cx, lane, producer, new, result),
-        }
-    }
-
     /// Corrects the producer table's result where it would lose or duplicate a record.
     #[cold]
-    fn review_sequence(
+    pub(super) fn review_sequence(
         &mut self,
         cx: &mut Cx<'_>,
         lane: LaneIndex,
@@ -86,14 +71,17 @@ impl ProduceHandler<'_> {
             Some(Verdict::NotNow) => Err(ORIGINAL_NOT_READABLE.into()),
             Some(Verdict::SameRecords) => Ok(result),
             Some(Verdict::OriginalGone) if is_native => Ok(DedupResult::Unknown),
-            Some(_) if may_reuse_sequence => Ok(DedupResult::New),
-            Some(_) => Ok(DedupResult::Mismatch),
+            // If the original is gone, a duplicate is the lesser harm.
+            Some(Verdict::OtherRecords | Verdict::OriginalGone) if may_reuse_sequence => {
+                Ok(DedupResult::New)
+            }
+            Some(Verdict::OtherRecords | Verdict::OriginalGone) => Ok(DedupResult::Mismatch),
         }
     }
 }
 
 #[inline(always)]
-fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResult {
+pub(super) fn deduplicate(log: &Log, producer: &ProducerInfo, new: &NewBatch) -> DedupResult {
     match (new.dialect, new.produce.former) {
         (Dialect::Native, None) => {
             log.producers().deduplicate(producer, new.produce.sent_before, &new.sender)

@@ -397,9 +397,8 @@ impl CoordinatorsHandler<'_> {
         out: &mut Vec<CommitMessage>,
     ) {
         self.follow_leadership(cx, partition);
-        let is_wall_trusted = cx.fitness.is_clock_confirmed
-            && self.coordinators.wall.trusted_ms(cx.now)
-                >= cx.config.groups.transactional_id_retention_ms;
+        let trusted_ms = self.coordinators.wall.trusted_ms(cx.now, cx.fitness.is_clock_confirmed);
+        let is_wall_trusted = trusted_ms >= cx.config.groups.transactional_id_retention_ms;
         let Some(hosted) = self.coordinators.by_id.get_mut(&partition) else {
             return;
         };

@@ -8,7 +8,7 @@
 //! Two limits bound the table. A producer is forgotten a day after its last batch to the partition. And if the table is
 //! full, a new producer entry evicts an idle one (`room`). Each leader writes the table's size limit into its epoch
 //! start, so both rules depend on the log alone, and every replica forgets the same producers regardless of its
-//! settings.
+//! settings. The exception is a lane without batches for a day, which each replica empties by its own monotonic clock.
 //!
 //! A producer entry belongs to the account that wrote its first batch. The leader names that owner either in a log
 //! entry that precedes the batch, or in the transaction's `Join`. Principals that use the same id get separate producer

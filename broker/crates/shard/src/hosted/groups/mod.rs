@@ -258,11 +258,7 @@ impl Groups {
             classic_bytes_max: (cx.config.memory_bytes / 8)
                 .clamp(CLASSIC_BYTES_MIN, CLASSIC_BYTES_MAX),
             budget: self.budget.clone(),
-            wall_trusted_ms: if cx.fitness.is_clock_confirmed {
-                self.wall.trusted_ms(cx.now)
-            } else {
-                0
-            },
+            wall_trusted_ms: self.wall.trusted_ms(cx.now, cx.fitness.is_clock_confirmed),
             clock_lead_ms: cx.fitness.clock_lead_ms,
             connection: None,
             subject: &Subject::Unauthenticated,

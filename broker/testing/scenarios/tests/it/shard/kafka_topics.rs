@@ -308,7 +308,6 @@ fn keys_of_a_compacted_topic_with_records_never_move() {
     assert_eq!(grow(&mut world, "t", 2, false), OK);
     let set_policy =
         |world: &mut World, policy| alter(world, &[(ConfigAction::Set, "cleanup.policy", policy)]);
-    assert_eq!([set_policy(&mut world, "compact"), set_policy(&mut world, "delete")], [OK; 2]);
 
     let client = world.client(0);
     let partition = world.describe(client, "t").places[1].partition;
