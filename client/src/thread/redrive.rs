@@ -83,10 +83,12 @@ impl Target<'_> {
             return None;
         };
         // A topic keeps its id when it is undeleted under another name. A letter without an id goes by the name.
-        let has_id = letter.header(TOPIC_ID).map(|id| id.parse() == Ok(self.topic_id.0));
-        let origin =
-            Origin { partition: partition.parse().ok(), is_earlier_topic: has_id == Some(false) };
-        (queue == self.queue && (topic == self.topic || has_id == Some(true))).then_some(origin)
+        let id_matches = letter.header(TOPIC_ID).map(|id| id.parse() == Ok(self.topic_id.0));
+        let origin = Origin {
+            partition: partition.parse().ok(),
+            is_earlier_topic: id_matches == Some(false),
+        };
+        (queue == self.queue && (topic == self.topic || id_matches == Some(true))).then_some(origin)
     }
 }
 

@@ -105,7 +105,7 @@ impl Failover {
                 return;
             }
             LaneReport::Reassigned { .. }
-            | LaneReport::LossCovered { .. }
+            | LaneReport::LostOffsetsSkipped { .. }
             | LaneReport::Files(_)
             | LaneReport::Disks(_)
             | LaneReport::Deleted(_)

@@ -21,7 +21,7 @@ pub enum LaneReport {
     /// The new replica set has committed the epoch start, so the previous set no longer counts.
     Reassigned { lane: LaneId, epoch: Epoch },
     /// This epoch's leader has committed the offset jumps that follow an accepted loss.
-    LossCovered { lane: LaneId, epoch: Epoch },
+    LostOffsetsSkipped { lane: LaneId, epoch: Epoch },
     /// This epoch's leader proposes one of these caught-up followers as the next leader, preferably the first.
     /// `is_draining` means that the leader's broker is draining or shutting down. Otherwise the leader's disk is full,
     /// its broker is unfit, or the only candidate is the preferred leader.
@@ -57,7 +57,7 @@ impl LaneReport {
             Self::SteppedDown { lane, .. }
             | Self::DiskMoveEnded { lane, .. }
             | Self::Reassigned { lane, .. }
-            | Self::LossCovered { lane, .. }
+            | Self::LostOffsetsSkipped { lane, .. }
             | Self::TransferOffered { lane, .. }
             | Self::TransferReady { lane, .. } => *lane,
         }
@@ -90,7 +90,7 @@ variants!(LaneReport {
     9 => Disks(disks),
     10 => DiskMoveEnded { lane, number, life, is_complete },
     11 => Deleted(usage),
-    12 => LossCovered { lane, epoch },
+    12 => LostOffsetsSkipped { lane, epoch },
 });
 
 #[cfg(test)]
@@ -120,7 +120,7 @@ mod tests {
             LaneReport::FenceAnswered(FenceAnswer { is_repairing: true, ..answer }),
             LaneReport::SteppedDown { lane, epoch },
             LaneReport::Reassigned { lane, epoch },
-            LaneReport::LossCovered { lane, epoch },
+            LaneReport::LostOffsetsSkipped { lane, epoch },
             LaneReport::TransferOffered { lane, epoch, candidates, is_draining: true },
             LaneReport::TransferReady { lane, epoch, number: 90 },
             LaneReport::Progress(LaneProgress {

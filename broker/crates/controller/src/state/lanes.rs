@@ -309,7 +309,7 @@ impl State {
     }
 
     /// Builds the command that lets a lane serve again after an accepted loss. `None` if the report is outdated.
-    pub fn lane_loss_covered(&self, id: LaneId, epoch: Epoch) -> Option<Command> {
+    pub fn lost_offsets_skipped(&self, id: LaneId, epoch: Epoch) -> Option<Command> {
         let is_due = self.lane(id).is_some_and(|lane| lane.has_loss && lane.epoch == epoch);
         is_due.then_some(Command::LaneSetLoss { lane: id, epoch, has_loss: false })
     }

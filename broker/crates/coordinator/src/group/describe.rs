@@ -139,7 +139,11 @@ impl Group {
 
     /// The first partitions from `first` on of the visible topics in which the group has an offset. The group has to read
     /// them all, even if it has no member now, and has not committed in some of them.
-    fn beside_offsets(&self, cx: &Context<'_>, first: PartitionId) -> BTreeSet<PartitionId> {
+    fn partitions_of_committed_topics(
+        &self,
+        cx: &Context<'_>,
+        first: PartitionId,
+    ) -> BTreeSet<PartitionId> {
         let mut found = BTreeSet::new();
         let mut next = self.offsets.keys().next();
         while let Some(&id) = next {
@@ -181,7 +185,8 @@ impl Group {
         let committed =
             self.offsets.range(first..).filter(|(id, _)| !is_hidden(**id)).take(PAGE + 1);
         let mut owners: BTreeMap<_, _> = committed.map(|(id, _)| (*id, "")).collect();
-        owners.extend(self.beside_offsets(cx, first).into_iter().map(|id| (id, "")));
+        owners
+            .extend(self.partitions_of_committed_topics(cx, first).into_iter().map(|id| (id, "")));
         let subscribed = self.subscribed.starting_at(first).filter(|id| is_shown(*id));
         owners.extend(subscribed.take(PAGE + 1).map(|id| (id, "")));
 

@@ -138,17 +138,17 @@ impl Log {
     }
 
     /// Keeps the state of groups and queues out of the log until the cut is taken, but at most until this time.
-    pub fn hold_state(&mut self, until: Monotonic) {
-        self.uploader.point_mut().hold_state(until);
+    pub fn hold_journals(&mut self, until: Monotonic) {
+        self.uploader.point_mut().hold_journals(until);
     }
 
-    pub fn holds_state(&self) -> bool {
-        self.uploader.point().holds_state()
+    pub fn holds_journals(&self) -> bool {
+        self.uploader.point().holds_journals()
     }
 
-    /// Must return true before the state of a group or a queue is appended. See [`Self::hold_state`].
-    pub fn admit_state(&mut self, now: Monotonic) -> bool {
-        self.uploader.point_mut().admit_state(now)
+    /// Must return true before the state of a group or a queue is appended. See [`Self::hold_journals`].
+    pub fn admit_journal(&mut self, now: Monotonic) -> bool {
+        self.uploader.point_mut().admit_journal(now)
     }
 
     /// Takes the cut at the end of the log. Returns false if the restore point is abandoned.

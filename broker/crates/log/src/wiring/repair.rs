@@ -56,7 +56,7 @@ impl Log {
 
     /// Called when no replica has this committed entry, and [`Self::mark_lost`] has failed. If the log has entries
     /// beyond it, it keeps serving them.
-    pub fn keep_behind_lost_entry(&mut self, io: &mut Io<'_>, lsn: Lsn) {
+    pub fn mark_range_lost(&mut self, io: &mut Io<'_>, lsn: Lsn) {
         if lsn >= self.tail.next_lsn {
             return;
         }

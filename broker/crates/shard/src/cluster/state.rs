@@ -483,7 +483,9 @@ impl Controller {
         let (now, state) = (self.time(), self.metadata.state());
         match report {
             LaneReport::Reassigned { lane, epoch } => state.lane_reassigned(from, lane, epoch),
-            LaneReport::LossCovered { lane, epoch } => state.lane_loss_covered(lane, epoch),
+            LaneReport::LostOffsetsSkipped { lane, epoch } => {
+                state.lost_offsets_skipped(lane, epoch)
+            }
             LaneReport::DiskMoveEnded { lane, number, life, is_complete } => {
                 state.disk_move_ended(lane, number, life, is_complete)
             }

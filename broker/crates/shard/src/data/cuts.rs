@@ -80,7 +80,7 @@ impl Cuts {
             CutStep::Hold if is_new => {
                 cut.journal_records = coordinators.journal_records(log);
                 coordinators.hold_journals(index, now + HOLD_MAX);
-                log.hold_state(now + HOLD_MAX);
+                log.hold_journals(now + HOLD_MAX);
                 Some(CutMessage::Done(step))
             }
             CutStep::Take if is_new && !log.take_cut(&mut cx.io(), attempt) => {

@@ -31,7 +31,7 @@ const REPORTED_MAX: usize = 1_024;
 #[derive(Debug, Default)]
 pub(crate) struct KafkaReaders {
     /// The partitions and account checksums that have asked for the bounds, and have not fetched since.
-    choosing: BTreeSet<(PartitionId, u32)>,
+    awaiting_fetch: BTreeSet<(PartitionId, u32)>,
     starts: BTreeMap<(PartitionId, u32), Offset>,
     /// The topics to report at the end of the step, each with the highest end of its partitions.
     unreported: BTreeMap<TopicId, Offset>,
@@ -41,10 +41,10 @@ impl KafkaReaders {
     /// Called when a client asks for the bounds of a partition whose oldest records have been deleted.
     pub fn on_bounds(&mut self, partition: PartitionId, account: &Account) {
         // Monitoring tools ask without ever fetching. A consumer's entry is needed for only a round trip.
-        if self.choosing.len() >= READERS_MAX {
-            self.choosing.clear();
+        if self.awaiting_fetch.len() >= READERS_MAX {
+            self.awaiting_fetch.clear();
         }
-        self.choosing.insert((partition, account.checksum()));
+        self.awaiting_fetch.insert((partition, account.checksum()));
     }
 
     /// Called when a Kafka client fetches at an offset that is in range.
@@ -59,7 +59,7 @@ impl KafkaReaders {
     ) {
         let (now, id) = (cx.now.monotonic, wanted.partition);
         if times.check_at.is_none_or(|at| at + CHECK_EVERY <= now) {
-            times.new_until = now + ARRIVAL_TIME;
+            times.arrivals_until = now + ARRIVAL_TIME;
         }
         if times.check_at.is_none_or(|at| at <= now) {
             let is_due = self.note_topic(cx, id, bounds.high_watermark);
@@ -67,13 +67,13 @@ impl KafkaReaders {
         }
 
         // After a leader change, a consumer may arrive with a position that it has reset at the previous leader.
-        let may_have_reset = now < times.new_until && bounds.log_start > Offset(0);
-        if !may_have_reset && self.choosing.range((id, 0)..=(id, u32::MAX)).next().is_none() {
+        let may_have_reset = now < times.arrivals_until && bounds.log_start > Offset(0);
+        if !may_have_reset && self.awaiting_fetch.range((id, 0)..=(id, u32::MAX)).next().is_none() {
             return;
         }
         let reader = (id, account.checksum());
         let is_unknown = self.starts.get(&reader).is_none_or(|start| *start < bounds.log_start);
-        if self.choosing.remove(&reader) || may_have_reset && is_unknown {
+        if self.awaiting_fetch.remove(&reader) || may_have_reset && is_unknown {
             // The lowest partition ids are the most likely to belong to purged topics.
             if self.starts.len() >= READERS_MAX {
                 self.starts.pop_first();

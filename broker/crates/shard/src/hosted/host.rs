@@ -229,7 +229,7 @@ impl<M: StateMachine> Host<M> {
     fn append_journal(&mut self, cx: &mut Cx<'_>, lane: &mut Lane) {
         self.appender.forget_old_failure(cx.now.monotonic);
         let is_due = self.journal.backlog() > 0 && self.appender.is_ready(lane);
-        if !is_due || !lane.log_mut().admit_state(cx.now.monotonic) {
+        if !is_due || !lane.log_mut().admit_journal(cx.now.monotonic) {
             return;
         }
         let bytes_max = RECEIVE_BYTES.min(lane.log().config().body_bytes_max as usize);

@@ -59,7 +59,7 @@ pub struct ReadTimes {
     /// When a fetch next checks that the metadata lists the topic as being read. `None` before the first fetch.
     pub check_at: Option<Monotonic>,
     /// Until then, the fetches have only just begun on this shard.
-    pub new_until: Monotonic,
+    pub arrivals_until: Monotonic,
 }
 
 impl Partition {

@@ -75,9 +75,9 @@ impl ShardState {
     }
 
     /// Runs on each tick of the replicas. Continues the offset jumps that follow an accepted loss.
-    pub(super) fn cover_losses(&mut self, cx: &mut Cx<'_>) {
+    pub(super) fn skip_lost_offsets(&mut self, cx: &mut Cx<'_>) {
         for lane in self.lanes.indexes() {
-            if let Some(report) = self.lanes[lane].cover_loss(cx) {
+            if let Some(report) = self.lanes[lane].skip_lost_offsets(cx) {
                 self.report_lane(cx, report);
             }
         }

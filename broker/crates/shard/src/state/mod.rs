@@ -406,7 +406,7 @@ impl ShardState {
             self.tick_controller(cx);
         }
         if self.timers.take_due(Tick::Replicas, now) {
-            self.cover_losses(cx);
+            self.skip_lost_offsets(cx);
             self.tick_replicas(cx);
         }
         if self.timers.take_due(Tick::Placement, now) {

@@ -33,7 +33,7 @@ pub enum CutProgress {
 pub struct RestorePoint {
     step: Step,
     /// Set until the cut is taken: the time until which the state of groups and queues waits for the cut.
-    holds_state_until: Option<Monotonic>,
+    holds_journals_until: Option<Monotonic>,
     /// The last attempt whose cut this leader has uploaded, and the log start offsets at that cut.
     last_stored: Option<(u64, RestorableStarts)>,
 }
@@ -80,20 +80,20 @@ impl RestorePoint {
         matches!(self.step, Step::Preparing)
     }
 
-    pub fn hold_state(&mut self, until: Monotonic) {
-        self.holds_state_until = self.is_preparing().then_some(until);
+    pub fn hold_journals(&mut self, until: Monotonic) {
+        self.holds_journals_until = self.is_preparing().then_some(until);
     }
 
-    pub fn holds_state(&self) -> bool {
-        self.holds_state_until.is_some()
+    pub fn holds_journals(&self) -> bool {
+        self.holds_journals_until.is_some()
     }
 
     /// Whether the state of a group or a queue may be appended now. If the cut is overdue, it is abandoned instead.
-    pub fn admit_state(&mut self, now: Monotonic) -> bool {
-        if self.holds_state_until.is_some_and(|until| until <= now) {
+    pub fn admit_journal(&mut self, now: Monotonic) -> bool {
+        if self.holds_journals_until.is_some_and(|until| until <= now) {
             self.abandon();
         }
-        !self.holds_state()
+        !self.holds_journals()
     }
 
     /// Takes the cut at the end of the log. Returns false if the restore point is abandoned.
@@ -105,7 +105,7 @@ impl RestorePoint {
         partitions: &Partitions,
         producers: &Producers,
     ) -> bool {
-        self.holds_state_until = None;
+        self.holds_journals_until = None;
         let (Step::Preparing, Some(image)) = (&self.step, &tail.housekeeping.tier) else {
             return false;
         };
@@ -228,6 +228,6 @@ impl RestorePoint {
     }
 
     pub fn abandon(&mut self) {
-        (self.step, self.holds_state_until) = (Step::None, None);
+        (self.step, self.holds_journals_until) = (Step::None, None);
     }
 }

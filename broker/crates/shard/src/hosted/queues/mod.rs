@@ -244,7 +244,7 @@ impl HostedPartition {
     fn next_deadline(&self, cx: &Cx<'_>, lane: &Lane) -> Monotonic {
         let (now, state) = (cx.now.monotonic, self.host.machine());
         let is_room_near = lane.is_busy()
-            || lane.log().holds_state()
+            || lane.log().holds_journals()
             || lane.log().disk_state() == DiskState::Full;
         let tick = if self.host.has_backlog() && is_room_near { BUSY_TICK } else { TICK };
         let deadlines = [

@@ -24,7 +24,7 @@ pub(super) struct LossJumps {
 
 impl Lane {
     /// Continues the offset jumps, if this replica leads a lane with a loss. Returns the report once they are committed.
-    pub fn cover_loss(&mut self, cx: &mut Cx<'_>) -> Option<LaneReport> {
+    pub fn skip_lost_offsets(&mut self, cx: &mut Cx<'_>) -> Option<LaneReport> {
         let context = self.replica_context.as_mut()?;
         let begun = context.loss_jumps.take();
         let replica = context.replica().filter(|replica| replica.view().has_loss)?;
@@ -41,7 +41,7 @@ impl Lane {
 
         let is_committed = plan.end.is_some_and(|end| end <= self.log.commit_index());
         self.replica_context.as_mut()?.loss_jumps = Some(plan);
-        is_committed.then_some(LaneReport::LossCovered { lane: self.id, epoch })
+        is_committed.then_some(LaneReport::LostOffsetsSkipped { lane: self.id, epoch })
     }
 
     fn plan_jumps(&self, cx: &Cx<'_>, epoch: Epoch) -> LossJumps {

@@ -198,7 +198,7 @@ impl Lane {
         let file = self.log.repair_file().unwrap_or_default();
         let is_marked = self.log.mark_lost(&mut cx.io(), header);
         if !is_marked {
-            self.log.keep_behind_lost_entry(&mut cx.io(), missing.lsn);
+            self.log.mark_range_lost(&mut cx.io(), missing.lsn);
         }
         if let Some(header) = header.filter(|_| is_marked) {
             self.add_lost_range(header.partition, header.base_offset..header.next_offset());
