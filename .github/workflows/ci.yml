@@ -30,11 +30,11 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 26
-      # For helm, mdBook, and a newer Python than Debian's.
+      # For helm, mdBook, and newer toolchains than Debian's.
       - uses: mamba-org/setup-micromamba@v2
         with:
           environment-name: ci
-          create-args: python=3.15 pip
+          create-args: python=3.15 pip go=1.27 openjdk=25 maven
       - name: Prepare
         run: |
           chmod 1777 /tmp
