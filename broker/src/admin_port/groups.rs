@@ -95,6 +95,7 @@ pub struct GroupView {
     page: Page<PartitionLag>,
     lag: u64,
     lag_seconds: u64,
+    skipped: u64,
     /// Number of partitions whose records are not included in the lag.
     unknown_partitions: usize,
     topics: Vec<String>,
@@ -121,6 +122,7 @@ pub fn group(
         page: Page::of(&lags, skip, Clone::clone),
         lag: known.clone().sum(),
         lag_seconds: lags.iter().filter_map(|row| row.lag_seconds).max().unwrap_or(0),
+        skipped: lags.iter().map(|row| row.skipped).sum(),
         unknown_partitions: lags.len() - known.count(),
         topics,
     })

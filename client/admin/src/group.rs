@@ -255,6 +255,10 @@ impl ResetGroup {
         plan.retain(|reset| {
             partitions.is_empty() || partitions.contains(&reset.partition.partition)
         });
+        // A shift by 0 keeps every position, so it must not send the group to the beginning of other partitions.
+        if self.shift == Some(0) && plan.iter().any(|reset| reset.from.is_some()) {
+            plan.retain(|reset| reset.from.is_some());
+        }
         if plan.is_empty() {
             let problem = format!("the group has skipped no retained record of topic {topic}");
             return Err(ErrorKind::NotFound.error(problem, "see `corelog group lag`"));
@@ -291,14 +295,16 @@ impl Change for ResetGroup {
         let overwritten = plan.iter().filter(|reset| reset.from.is_some()).count() as u64;
         let skipped = plan.iter().map(|reset| reset.skips).fold(0, u64::saturating_add);
         let repeated = plan.iter().map(|reset| reset.repeats).fold(0, u64::saturating_add);
+        let back = match counted(repeated, "record") {
+            records if self.skipped => format!("goes back by {records}"),
+            records => format!("reads {records} again"),
+        };
+        let effect = format!("The group skips {}, and {back}.", counted(skipped, "record"));
         if overwritten > 0 {
-            let text = format!(
-                "Overwrites {}. The group skips {}, and reads {} again.",
-                counted(overwritten, "committed offset"),
-                counted(skipped, "record"),
-                counted(repeated, "record"),
-            );
+            let text = format!("Overwrites {}. {effect}", counted(overwritten, "committed offset"));
             preview = preview.loss(overwritten, "offsets", text);
+        } else if skipped > 0 {
+            preview = preview.note(effect);
         }
         if let Some(Place::Offset(wanted)) = self.to
             && preview.offsets.iter().any(|change| change.to != wanted)

@@ -514,7 +514,7 @@ fn check_queue(cx: &mut Evaluation<'_>, fault: &Fault) {
                  retention, so partition {index} keeps all records from them on"
             );
             let advice = "see `corelog queue peek`; start workers, remove the jobs with \
-                `corelog queue cancel`, or delete an unused queue with `corelog queue delete`";
+                `corelog queue purge`, or delete an unused queue with `corelog queue delete`";
             cx.add(Condition::QueueStuck, format!("{topic}/{name}/retention"), summary, advice);
         }
         Fault::DeadLettersStalled { name, topic, index } => {

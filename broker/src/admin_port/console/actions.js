@@ -34,7 +34,7 @@ const counted = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" :
  * By the name of the operation. `title` and `form` get the button's `fields`, which are sent with the form, and
  * its `hints`, which are not. A field that keeps its value of `hints.current` is not sent. `confirms` names a field
  * whose value the user must type. `next` is the address after a success. `input` turns the filled fields into
- * the input of the operation, and `done` turns its result and input into a sentence.
+ * the input of the operation, and `done` turns its result and input into a sentence, or throws if nothing was done.
  */
 const ACTIONS = {
   "produce": {
@@ -96,7 +96,7 @@ const ACTIONS = {
         topics.length ? choice("Topic", "topic", topics.map((topic) => [topic, topic])) : input("Topic", "topic"),
         number("Partition", "partition", { placeholder: "all" })),
       h("div.pair",
-        choice("New position", "to", { beginning: "The beginning", end: "The end", time: "A time", offset: "An offset", shift: "Shift by records" }),
+        choice("New position", "to", { beginning: "The beginning", end: "The end", time: "A time", offset: "An offset", shift: "Shift by records", skipped: "The skipped records" }),
         target(input("Time (local)", "time", { type: "datetime-local", step: 1 })),
         target(number("Offset", "offset")),
         target(number("Records, negative to repeat", "shift", { min: null }))),
@@ -105,7 +105,7 @@ const ACTIONS = {
       group,
       topic,
       partitions: listOf(partition),
-      ...(to === "shift" ? { shift } : { to: { time: `time:${time}`, offset: `offset:${offset}` }[to] ?? to }),
+      ...({ shift: { shift }, skipped: { skipped: true } }[to] ?? { to: { time: `time:${time}`, offset: `offset:${offset}` }[to] ?? to }),
     }),
     done: (offsets, { group }) => `Set ${counted(offsets.length, "offset")} of group ${group}.`,
   },
@@ -146,8 +146,12 @@ const ACTIONS = {
       input("Only if the reason contains", "reason", { placeholder: "any reason" }),
       input("Only this dead letter", "letter", { placeholder: "PARTITION:OFFSET" })),
     input: ({ letter, ...rest }) => ({ ...rest, letters: listOf(letter) }),
-    done: ({ redriven, too_large }) => `Sent back ${counted(redriven, "dead letter")}.`
-      + (too_large.length ? ` Too large to be sent back: ${too_large.length}, the first at ${too_large[0]}.` : ""),
+    done: ({ redriven, too_large, of_earlier_topics }) => {
+      const rest = (too_large.length ? ` Too large to be sent back: ${too_large.length}, the first at ${too_large[0]}.` : "")
+        + (of_earlier_topics ? ` From an earlier topic of this name, and left out: ${count(of_earlier_topics)}.` : "");
+      if (redriven === 0) throw new Error(`No dead letter was sent back.${rest || " None matches, or all were sent back before."}`);
+      return `Sent back ${counted(redriven, "dead letter")}.${rest}`;
+    },
   },
 };
 
@@ -276,8 +280,9 @@ class Dialog {
       // The user confirms only a loss that the preview has shown.
       const path = `api/${this.#name}?confirm=${this.#showsLoss}`;
       const result = await post(path, values, "the broker has not answered, so the outcome is unknown");
+      const sentence = this.#action.done(result, values);
       this.#element.close();
-      onDone(this.#action.done(result, values), this.#action.next?.(values));
+      onDone(sentence, this.#action.next?.(values));
     } catch (error) {
       // The user may have closed the dialog meanwhile, and must still learn of the failure.
       if (!this.#element.open) document.body.appendChild(this.#element).showModal();

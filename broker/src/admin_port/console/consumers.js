@@ -28,13 +28,14 @@ export const groups = {
   panels: () => [{ controls: () => filter("Part of a name, or a topic") }, { api: "groups", name: "the groups", refreshMs: 3000, render: renderGroups }],
 };
 
-function renderGroup({ state, kind, lag, lag_seconds, members, topics, rows, total, actions, unknown_partitions }, { name: group }) {
+function renderGroup({ state, kind, lag, lag_seconds, skipped, members, topics, rows, total, actions, unknown_partitions }, { name: group }) {
   const ofMember = actions.filter((action) => action === "group/remove-member");
   const ofGroup = actions.filter((action) => !ofMember.includes(action));
   return [
     h("section.card",
       figures({ State: badge(state), Kind: kind, Members: count(members.length), Lag: count(lag), Behind: duration(lag_seconds) }),
       buttonLine(actionButtons(ofGroup, { group }, { topics }))),
+    skipped > 0 && notice("degraded", `Retained records that the group has skipped: ${count(skipped)}. To go back to them, stop its members, and reset the offsets to the skipped records.`),
     h("h2", "Members"),
     table(members, "The group has no members.", {
       Member: (member) => [member.member, member.connection === "closed" && [" ", badge("disconnected")]],

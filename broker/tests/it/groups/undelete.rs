@@ -88,6 +88,6 @@ fn swap_under_a_kafka_consumer_without_a_group_needs_force() {
     host.delete("t");
 
     let refusal = admin.undelete_topic(old, "t").unwrap_err();
-    assert!(refusal.to_string().contains("`corelog topic undelete --force`"), "{refusal}");
+    assert!(refusal.to_string().contains("with `--force`"), "{refusal}");
     assert_eq!(admin.force_undelete_topic(old, "t").unwrap().id, old);
 }

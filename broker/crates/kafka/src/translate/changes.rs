@@ -66,7 +66,7 @@ impl From<Refusal> for Failure {
     fn from(refusal: Refusal) -> Self {
         if refusal.code == ErrorCode::KeysWouldMove {
             let message = format!(
-                "{}. `corelog topic alter --force` makes the change anyway",
+                "{}. To make the change anyway, use `corelog topic alter` with `--force`",
                 refusal.message
             );
             return Self::new(KafkaError::POLICY_VIOLATION, message);

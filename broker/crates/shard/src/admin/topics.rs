@@ -72,7 +72,7 @@ const NAME_TAKEN: Refusal = Refusal::new(
 const NAME_READ: Refusal = Refusal::new(
     ErrorCode::GroupNotEmpty,
     "Kafka consumers have read another topic under this name in the last hour, and would skip records of this one: \
-     stop them and run `corelog topic undelete --force`, or undelete under another name, with `--as`",
+     stop them and repeat `corelog topic undelete` with `--force`, or undelete under another name, with `--as`",
 );
 
 const TOPIC_PENDING: Refusal =

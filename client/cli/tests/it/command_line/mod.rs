@@ -4,6 +4,7 @@ mod conditional;
 mod lossless;
 mod networks;
 mod queues;
+mod resets;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpListener;

@@ -335,7 +335,7 @@ fn keys_of_a_compacted_topic_with_records_never_move() {
         (refused.error_code, settings(&world).partitions),
         (KafkaError::POLICY_VIOLATION, 2)
     );
-    assert!(refused.error_message.unwrap().contains("`corelog topic alter --force`"));
+    assert!(refused.error_message.unwrap().contains("`corelog topic alter` with `--force`"));
 }
 
 #[test]
