@@ -60,6 +60,7 @@ pub enum ConsumerReply {
         more: bool,
         /// The requested partitions for which a transaction has staged an offset.
         unstable: Vec<PartitionId>,
+        unstarted: Unstarted,
     },
     Heartbeat(ConsumerHeartbeatReply),
     Described(ConsumerGroup),
@@ -98,6 +99,17 @@ pub enum OffsetChange {
     /// A negative offset. kafkajs commits one to reset a position that is out of range: -1 for the partition's end, and
     /// -2 for its start.
     Remove { partition: PartitionId, means_end: bool },
+}
+
+/// The requested partitions that a group has to read, but has no offset for.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Unstarted {
+    /// When the group began, in ms since the Unix epoch.
+    pub since_ms: i64,
+    /// The partitions that existed then.
+    pub older: Vec<PartitionId>,
+    /// The partitions that were created later.
+    pub newer: Vec<PartitionId>,
 }
 
 /// Asks for one page of committed offsets.
@@ -357,9 +369,12 @@ impl ConsumerReply {
             Self::OffsetsChanged { refused } => size_of_val(&refused[..]),
             Self::ShareTopics(topics) => size_of_val(&topics[..]),
             Self::CommitRefused(_) => 0,
-            Self::Offsets { offsets, .. } => {
+            Self::Offsets { offsets, unstarted: Unstarted { older, newer, .. }, .. } => {
                 let texts: usize = offsets.iter().map(|offset| offset.text.len()).sum();
-                size_of_val(&offsets[..]) + texts
+                size_of_val(&offsets[..])
+                    + texts
+                    + size_of_val(&older[..])
+                    + size_of_val(&newer[..])
             }
             Self::Heartbeat(reply) => reply.assignment.as_deref().map_or(0, assignment_bytes),
             Self::Described(group) => {

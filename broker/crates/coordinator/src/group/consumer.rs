@@ -55,7 +55,7 @@ impl GroupHandler<'_> {
                 Err(GroupError { code: ErrorCode::UnknownGroup, ..IS_SHARE_GROUP })
             }
             ConsumerRequest::Commit(commit) => self.commit_kafka(commit),
-            ConsumerRequest::FetchOffsets(fetch) => self.group.fetch_offsets(self.cx, &fetch),
+            ConsumerRequest::FetchOffsets(fetch) => self.fetch_offsets(&fetch),
             ConsumerRequest::DeleteOffsets(partitions) => self.delete_offsets(partitions),
             ConsumerRequest::Heartbeat(heartbeat) => {
                 self.consumer_heartbeat(&heartbeat).map(ConsumerReply::Heartbeat)

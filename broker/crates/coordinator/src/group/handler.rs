@@ -77,7 +77,6 @@ impl GroupHandler<'_> {
             self.forget_purged_topics();
         }
 
-        self.group.first_partition_after_joins.get_or_insert(metadata.next_partition());
         self.group.setbacks.forget_old(self.cx.now.monotonic, metadata);
         self.expire_idle_group();
         self.rebalance();

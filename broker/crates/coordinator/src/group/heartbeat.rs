@@ -184,7 +184,6 @@ impl GroupHandler<'_> {
         if self.group.classic.has_members() {
             return Err(HAS_CLASSIC_MEMBERS);
         }
-        self.group.first_partition_after_joins = Some(self.cx.metadata.next_partition());
         if request.assigner != self.group.header.assigner {
             return Err(GroupError::new(
                 ErrorCode::UnsupportedAssigner,

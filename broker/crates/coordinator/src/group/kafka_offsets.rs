@@ -7,12 +7,13 @@
 //! | a KIP-848 member in its current epoch | any partition |
 //! | a KIP-848 member in its previous epoch | the partitions that it has owned since then |
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use corelog_api::kafka_group::classic::{MemberName, Membership};
 use corelog_api::kafka_group::{
-    CommitBounds, ConsumerReply, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch,
+    CommitBounds, ConsumerReply, MemberClaim, OffsetChange, OffsetCommit, OffsetFetch, Unstarted,
 };
 use corelog_api::refusal::SUBSCRIPTIONS_PENDING;
 use corelog_base::planted::{Bug, is_planted};
@@ -143,18 +144,13 @@ impl GroupHandler<'_> {
         }
         Ok(self.group.selections.topics(self.cx))
     }
-}
 
-impl Group {
-    pub fn fetch_offsets(
-        &self,
-        cx: &Context<'_>,
-        fetch: &OffsetFetch,
-    ) -> Result<ConsumerReply, GroupError> {
+    pub fn fetch_offsets(&self, fetch: &OffsetFetch) -> Result<ConsumerReply, GroupError> {
+        let group = &*self.group;
         // Kafka does not validate the member if the group is classic or unknown.
         if let Some(claim) = &fetch.member
-            && self.is_consumer_group()
-            && self.kafka_member(&claim.id)?.registration.epoch != claim.epoch
+            && group.is_consumer_group()
+            && group.kafka_member(&claim.id)?.registration.epoch != claim.epoch
         {
             return Err(STALE_EPOCH);
         }
@@ -162,47 +158,49 @@ impl Group {
             fetch.partitions.as_ref().is_none_or(|all| all.binary_search(partition).is_ok())
         };
         let mut unstable: Vec<_> =
-            self.staged.keys().map(|(partition, _)| *partition).filter(is_wanted).collect();
+            group.staged.keys().map(|(partition, _)| *partition).filter(is_wanted).collect();
         unstable.dedup();
         Ok(match &fetch.partitions {
             Some(partitions) => {
                 let wanted = partitions.iter().filter(|partition| **partition >= fetch.first);
-                let offset_of = |partition| {
-                    self.offsets
-                        .get(partition)
-                        .cloned()
-                        .or_else(|| self.start_of_new_partition(cx, *partition))
-                };
-                page_of(cx, wanted.filter_map(offset_of), unstable)
+                let offsets = wanted.filter_map(|partition| group.offsets.get(partition));
+                page_of(self.cx, offsets, unstable, self.unstarted(partitions))
             }
-            None => page_of(
-                cx,
-                self.offsets.range(fetch.first..).map(|(_, offset)| Arc::clone(offset)),
-                unstable,
-            ),
+            None => {
+                let offsets = group.offsets.range(fetch.first..).map(|(_, offset)| offset);
+                page_of(self.cx, offsets, unstable, Unstarted::default())
+            }
         })
     }
 
-    /// The position in a partition that has appeared under the group's consumers. Without one, a member would by default
-    /// start at the end, and skip the records that were written before it noticed the partition.
-    fn start_of_new_partition(
-        &self,
-        cx: &Context<'_>,
-        partition: PartitionId,
-    ) -> Option<Arc<CommittedOffset>> {
-        let topic = cx.metadata.topic_of(partition)?;
-        let is_added_or_recreated =
-            topic.first_offset > Offset(0) || topic.ranges[0].index_of(partition).is_none();
-        // A group that subscribes to a topic long after its creation does mean to start at the end.
-        let first_new = match is_added_or_recreated {
-            true => self.header.beginning.first_new_partition,
-            false => self.first_partition_after_joins?,
-        };
-        let start =
-            CommittedOffset { partition, offset: topic.first_offset, ..CommittedOffset::default() };
-        (partition >= first_new && self.has_members()).then(|| Arc::new(start))
-    }
+    /// Finds those of the partitions that the group has to read, but has no offset for. Monitoring tools ask about all
+    /// topics, so the topic must have an offset, or be a new one with a subscriber.
+    fn unstarted(&self, partitions: &[PartitionId]) -> Unstarted {
+        let Group { header, offsets, members, .. } = &*self.group;
+        let subscribed = LazyCell::new(|| self.subscribed_topics());
+        let mut unstarted = Unstarted { since_ms: header.beginning.at.0, ..Unstarted::default() };
+        for &partition in partitions.iter().filter(|partition| !offsets.contains_key(partition)) {
+            let Some(topic) = self.cx.metadata.topic_of(partition) else { continue };
+            let has_offset = topic.ranges.iter().any(|range| {
+                offsets
+                    .range(range.first..)
+                    .next()
+                    .is_some_and(|(id, _)| range.index_of(*id).is_some())
+            });
+            let has_subscriber =
+                || subscribed.as_ref().map_or(!members.is_empty(), |all| all.contains(&topic.id));
 
+            if partition < header.beginning.first_new_partition {
+                unstarted.older.extend(has_offset.then_some(partition));
+            } else if has_offset || has_subscriber() {
+                unstarted.newer.push(partition);
+            }
+        }
+        unstarted
+    }
+}
+
+impl Group {
     pub fn check_consumer_commit(
         &self,
         claim: &MemberClaim,
@@ -225,10 +223,11 @@ impl Group {
     }
 }
 
-fn page_of(
+fn page_of<'a>(
     cx: &Context<'_>,
-    all: impl Iterator<Item = Arc<CommittedOffset>>,
+    all: impl Iterator<Item = &'a Arc<CommittedOffset>>,
     unstable: Vec<PartitionId>,
+    unstarted: Unstarted,
 ) -> ConsumerReply {
     // Include partitions that this broker does not know, because the shard that sent the request may have newer
     // metadata. That shard checks their topic names against the ACL rules itself.
@@ -240,7 +239,7 @@ fn page_of(
         && let Some(offset) = all.next()
     {
         bytes += size_of::<CommittedOffset>() + offset.text.len();
-        offsets.push(Arc::unwrap_or_clone(offset));
+        offsets.push(CommittedOffset::clone(offset));
     }
-    ConsumerReply::Offsets { offsets, more: all.next().is_some(), unstable }
+    ConsumerReply::Offsets { offsets, more: all.next().is_some(), unstable, unstarted }
 }

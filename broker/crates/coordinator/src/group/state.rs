@@ -57,9 +57,6 @@ pub struct Group {
     pub offsets_bytes: usize,
     /// The partitions whose offset has a range of skipped records.
     pub skipping: BTreeSet<PartitionId>,
-    /// The partitions from this one on were created while all current members were running. A new coordinator counts
-    /// from its first look at the group.
-    pub first_partition_after_joins: Option<PartitionId>,
     /// The offsets of unfinished transactions.
     pub staged: BTreeMap<(PartitionId, ProducerId), Arc<CommittedOffset>>,
     /// The topics on which a share group may have queues.
@@ -191,7 +188,6 @@ impl Group {
             offsets: BTreeMap::new(),
             offsets_bytes: 0,
             skipping: BTreeSet::new(),
-            first_partition_after_joins: None,
             staged: BTreeMap::new(),
             share_topics: BTreeSet::new(),
             rebalance: Rebalance::Due,

@@ -29,6 +29,7 @@ use super::coordinator::{
 };
 use super::leaders::{call_coordinator, has_missed_coordinator};
 use super::repeats::Repeats;
+use super::start_offsets::start_offsets;
 use crate::codec::Uuid;
 use crate::message::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -506,7 +507,7 @@ impl<'a> OffsetReader<'a> {
                 OffsetFetch { member: self.member.clone(), partitions: partitions.clone(), first };
             let request = ConsumerRequest::FetchOffsets(fetch);
             let reply = ask_coordinator(self.broker, self.group, request).await;
-            let ConsumerReply::Offsets { offsets, more, unstable } =
+            let ConsumerReply::Offsets { offsets, more, unstable, unstarted } =
                 reply.map_err(coordinator_error)?
             else {
                 return Err(coordinator_error(WRONG_REPLY));
@@ -518,7 +519,11 @@ impl<'a> OffsetReader<'a> {
             self.offsets.extend(offsets.into_iter().map(|offset| (offset.partition, offset)));
             match next {
                 Some(next) if more => first = PartitionId(next),
-                _ => return Ok(()),
+                _ => {
+                    let starts = start_offsets(self.broker, unstarted).await;
+                    self.offsets.extend(starts.map(|offset| (offset.partition, offset)));
+                    return Ok(());
+                }
             }
         }
     }

@@ -34,6 +34,7 @@ mod quotas;
 mod reassignments;
 mod repeats;
 mod share;
+mod start_offsets;
 mod sub_fetches;
 mod topic_list;
 mod topics;

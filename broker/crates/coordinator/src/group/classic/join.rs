@@ -67,7 +67,6 @@ impl ClassicHandler<'_> {
             self.group.classic.protocol_type = join.protocol_type;
         }
         let id: Arc<str> = join.member.into();
-        self.group.first_partition_after_joins = Some(self.cx.metadata.next_partition());
         let classic = &mut self.group.classic;
         classic.reserved_ids.remove(&id);
         classic.members.insert(Arc::clone(&id), Member::new(join.profile, true));

@@ -419,15 +419,39 @@ fn kafka_group_starts_at_the_beginning_of_an_added_partition() {
 }
 
 #[test]
-fn kafka_group_starts_at_the_beginning_of_a_topic_only_if_its_members_were_waiting_for_it() {
+fn kafka_group_starts_at_the_log_start_of_a_younger_topic_even_if_members_join_later() {
     let mut scene = Scene::new();
     scene.delete(true);
     scene.join();
     scene.create();
-    assert_eq!(scene.committed(0), 0);
-
+    scene.produce(0, 10);
+    scene.trim(0, 5);
     scene.join_as("later");
-    assert_eq!(scene.committed(0), -1);
+    assert_eq!([scene.committed(0), scene.committed(1)], [5, 0]);
+}
+
+#[test]
+fn kafka_group_has_no_position_in_a_younger_topic_that_it_does_not_read() {
+    let mut scene = Scene::new();
+    scene.join();
+    scene.cluster.create_topic("other", 1, None, SECOND);
+    let topics =
+        Some(vec![OffsetFetchRequestTopic { name: "other".into(), partition_indexes: vec![0] }]);
+    let request = OffsetFetchRequest { group_id: "g".into(), topics, ..Default::default() };
+    let response = scene.kafka(scene.coordinator, 7, &request);
+    assert_eq!(response.topics[0].partitions[0].committed_offset, -1);
+}
+
+#[test]
+fn quiet_partition_without_a_commit_is_read_from_its_start_unless_it_has_older_records() {
+    let mut scene = Scene::new();
+    scene.produce(2, 3);
+    scene.cluster.pass(SECOND);
+    assert_eq!(scene.commit(0, 0), NONE);
+    scene.cluster.pass(SECOND);
+    scene.produce(1, 50);
+    scene.produce(2, 50);
+    assert_eq!([scene.committed(1), scene.committed(2)], [0, -1]);
 }
 
 #[test]
