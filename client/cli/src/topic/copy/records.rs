@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use corelog::queue::headers::{DELAY_MS, NOT_BEFORE_MS, millis};
 use corelog::{
     ConsumeError, Delivery, Durability, Error, FetchedBatch, FetchedRecord, Header, Offset,
-    Position, Record,
+    PartitionOffsets, Position, Record,
 };
 use corelog_admin::units::counted;
 
@@ -29,9 +29,10 @@ pub struct PartitionCopy {
     rest: Range<Offset>,
     /// The source offsets to copy, as possibly overlapping ranges sorted by start. `None` means all.
     wanted: Option<VecDeque<Range<Offset>>>,
-    /// Number of records that have been copied so far, by this run or an earlier one. This is also the target offset of
-    /// the next record.
+    /// Number of records that have been copied so far, by this run or an earlier one.
     count: u64,
+    /// The target offset of the first record. It is above 0 if the target begins with an offset jump.
+    first: Offset,
     left_out: u64,
     /// Number of offsets that were skipped because the source cannot read them.
     lost: u64,
@@ -54,6 +55,7 @@ impl PartitionCopy {
             rest: offsets,
             wanted: wanted.map(VecDeque::from),
             count: 0,
+            first: Offset(0),
             left_out: 0,
             lost: 0,
             marks: marks.into_iter().collect(),
@@ -73,7 +75,7 @@ impl PartitionCopy {
             }
         }
 
-        let target = Offset(self.count);
+        let target = self.first.advance(self.count);
         self.count += 1;
         while self.marks.get(self.translations.len()).is_some_and(|mark| *mark <= offset) {
             self.translations.push(target);
@@ -91,7 +93,7 @@ impl PartitionCopy {
     /// The target offset of the first copied record at or after `mark`, or the end of the copy if there is none.
     pub fn translate(&self, mark: Offset) -> Offset {
         let position = self.marks.partition_point(|known| *known < mark);
-        self.translations.get(position).copied().unwrap_or(Offset(self.count))
+        self.translations.get(position).copied().unwrap_or(self.first.advance(self.count))
     }
 
     pub fn left_out(&self) -> u64 {
@@ -133,11 +135,20 @@ impl<'a> Transfer<'a> {
     /// If a target partition's last record differs from the source record that belongs at that offset.
     pub fn pass_earlier_copy(&mut self, partitions: &mut [PartitionCopy]) -> Result<u64> {
         let target = self.target;
-        let ends: Vec<Offset> =
-            target.bounds()?.iter().map(|bounds| bounds.committed_end).collect();
-        let end_of = |partition: u32| ends.get(partition as usize).copied().unwrap_or_default();
-        let mut unproved: BTreeSet<u32> =
-            (0..ends.len() as u32).filter(|number| end_of(*number).0 > 0).collect();
+        let first_of = |bounds: &PartitionOffsets| {
+            bounds.jumps.iter().find(|jump| jump.start == Offset(0)).unwrap_or_default().end
+        };
+        let stored: Vec<Range<Offset>> =
+            target.bounds()?.iter().map(|bounds| first_of(bounds)..bounds.committed_end).collect();
+        partitions.iter_mut().zip(&stored).for_each(|(copy, offsets)| copy.first = offsets.start);
+        let end_of = |partition: u32| {
+            stored.get(partition as usize).map_or(Offset(0), |offsets| offsets.end)
+        };
+        let mut unproved: BTreeSet<u32> = (0..)
+            .zip(&stored)
+            .filter(|(_, offsets)| !offsets.is_empty())
+            .map(|(number, _)| number)
+            .collect();
 
         self.read("comparing with the earlier copy", partitions, unproved.clone(), |placed| {
             if placed.target.next() < end_of(placed.batch.partition) {
@@ -150,7 +161,7 @@ impl<'a> Transfer<'a> {
         })?;
 
         match unproved.first() {
-            None => Ok(ends.iter().map(|end| end.0).sum()),
+            None => Ok(stored.iter().map(|offsets| offsets.end.0 - offsets.start.0).sum()),
             Some(partition) => Err(occupied(format!(
                 "topic {} has records, and the last one of partition {partition} is not from a copy of \
                  this source; nothing was copied",
