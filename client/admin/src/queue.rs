@@ -507,7 +507,7 @@ impl Operation for RedriveJobs {
                     "dead letters that are too large to be sent back: {}, the first at {first}",
                     too_large.len()
                 ),
-                "read them with `corelog consume`, and send their jobs again",
+                "raise the broker's `network.frame_bytes_max`, or read them with `corelog consume` and send their jobs again",
             )),
             None if *redriven == 0 && *of_earlier_topics > 0 => Err(ErrorKind::Refused.error(
                 "the dead letters came from an earlier topic of this name",

@@ -84,7 +84,10 @@ impl AsyncAdmin {
     pub async fn list_queues(&self, topic: &str) -> Result<Vec<String>, Error> {
         let all =
             self.ask_status(topic, 0, QueueRequest::Describe(QueueDescribe::default())).await?;
-        Ok(all.into_iter().map(|it| it.queue).filter(|name| !is_redrive_queue(name)).collect())
+        let is_helper = |it: &QueueStatus| {
+            it.settings.as_ref().is_some_and(|own| is_redrive_queue(&it.queue, own))
+        };
+        Ok(all.into_iter().filter(|it| !is_helper(it)).map(|it| it.queue).collect())
     }
 
     /// Returns a queue's status in each partition. Each status lists the partition's oldest unfinished records.

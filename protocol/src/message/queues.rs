@@ -76,11 +76,14 @@ pub fn default_dead_letter_topic(topic: &str) -> String {
     format!("{}{SUFFIX}", &topic[..topic.floor_char_boundary(end)])
 }
 
-/// Whether a queue with this name keeps track of the dead letters that a redrive has sent back.
+/// Whether a queue keeps track of the dead letters that a redrive has sent back. A user's queue may have such a name too,
+/// but hardly without a delivery limit and a dead-letter topic.
 #[must_use]
-pub fn is_redrive_queue(name: &str) -> bool {
-    name.strip_prefix("redrive-")
-        .is_some_and(|id| id.len() == 8 && id.bytes().all(|it| it.is_ascii_hexdigit()))
+pub fn is_redrive_queue(name: &str, settings: &QueueSettings) -> bool {
+    let id = name.strip_prefix("redrive-");
+    id.is_some_and(|id| id.len() == 8 && id.bytes().all(|it| it.is_ascii_hexdigit()))
+        && settings.deliveries_max == 0
+        && settings.dead_letter_topic.is_empty()
 }
 
 /// A worker's acknowledgment of a leased record. The values 1 to 4 match Kafka's.

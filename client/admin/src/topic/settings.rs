@@ -36,7 +36,7 @@ struct Retention {
     /// Records of this age are due for compaction. Default "forever": compact once enough new data has accumulated.
     #[arg(long, value_name = "TIME")]
     compaction_lag_max: Option<Age>,
-    /// Minimum time for which compaction keeps a tombstone (a record with a null value). Default 1d.
+    /// Minimum time for which compaction keeps a tombstone (a record with a null value). Default 30d.
     #[arg(long, value_name = "TIME")]
     tombstone_grace: Option<Span>,
 }

@@ -46,15 +46,8 @@ pub fn delete(
             }
             _ => failure,
         })?;
-    // Trimmed dead letters may still be in the files of `TOPIC.dead`, so that topic has to go first in any case.
     let own_letters = default_dead_letter_topic(topic);
-    if admin.describe_topic(&own_letters).is_ok()
-        || deleted_topics(admin)?.iter().any(|deleted| deleted.name == own_letters)
-    {
-        return Err(copies_in(&own_letters));
-    }
-
-    let mut letter_topics = BTreeSet::new();
+    let mut letter_topics = BTreeSet::from([own_letters.clone()]);
     let (id, mut lanes): (_, Vec<LaneId>) = match target {
         DeletionTarget::Live(info) => {
             for queue in admin.list_queues(topic)? {
@@ -68,6 +61,13 @@ pub fn delete(
             (deleted.id, admin.cluster()?.lanes.iter().map(|lane| lane.lane).collect())
         }
     };
+
+    // A deleted topic cannot be searched, and trimmed dead letters may still be in the files of `TOPIC.dead`.
+    let deleted = deleted_topics(admin)?.into_iter().map(|deleted| deleted.name);
+    let live = admin.describe_topic(&own_letters).map(|info| info.name);
+    if let Some(name) = deleted.chain(live).find(|name| letter_topics.contains(name)) {
+        return Err(copies_in(&name));
+    }
     let is_erased = |origin: &Origin<'_>| origin.id.map_or(origin.name == topic, |of| of == id);
     require_no_copies(&session, &letter_topics, is_erased)?;
     lanes.sort();

@@ -24,7 +24,15 @@ pub fn require_no_copies(
 ) -> Result<()> {
     for topic in session.admin.list_topics()? {
         let name = topic.name;
-        if !named.contains(&name) && !takes_dead_letters(&session.admin.describe_topic(&name)?) {
+        // The queues of a deleted topic cannot be asked for their dead-letter topics, so look at each first record.
+        let begins_with_letter = || {
+            let first = session.client.read_to_end(&name).ok()?.next()?.ok()?;
+            origin_of(&first).map(drop)
+        };
+        if !named.contains(&name)
+            && !takes_dead_letters(&session.admin.describe_topic(&name)?)
+            && begins_with_letter().is_none()
+        {
             continue;
         }
         for record in session.client.read_to_end(&name)? {

@@ -174,6 +174,15 @@ fn erasure_is_refused_while_dead_letters_copy_its_records() {
     host.succeeds("cluster erase --yes");
 
     is_refused_for("topic delete c --erase --yes", "shared");
+    host.succeeds("topic delete shared --yes");
+    is_refused_for("topic delete c --erase --yes", "shared");
+
+    host.succeeds("queue create d");
+    host.succeeds("topic create failed --beside d");
+    host.succeeds("queue alter d --dead-letter-topic failed");
+    host.reject_job("d", &[]);
+    host.succeeds("topic delete d --yes");
+    is_refused_for("topic delete d --erase --yes", "failed");
     host.succeeds("topic describe c");
     assert_eq!(host.succeeds("consume kept.dead"), "secret\n");
 }
@@ -302,4 +311,11 @@ fn refused_queue_leaves_no_topic_behind_or_says_so() {
     host.ok(&["topic", "create", "table", "--policy", "compact"], "");
     let ran = host.run(&["queue", "create", "q9", "--dead-letter-topic", "table"]);
     assert!(ran.stderr.contains("topic q9 was created and stays"), "{}", ran.stderr);
+}
+
+#[test]
+fn queue_of_a_user_is_listed_even_if_its_name_looks_like_that_of_a_redrive() {
+    let Some(host) = Host::start() else { return };
+    host.succeeds("queue create t --queue redrive-20270109");
+    assert!(host.succeeds("queue list").contains("redrive-20270109"));
 }

@@ -346,10 +346,10 @@ impl PartitionQueuesHandler<'_> {
     }
 
     fn edit(&mut self, edit: &QueueEdit) -> Executed {
-        if is_redrive_queue(&edit.queue) && edit.action != EditAction::Release {
+        let queue = &mut self.state.queues.get_mut(&*edit.queue).ok_or(UNKNOWN_QUEUE)?.queue;
+        if is_redrive_queue(&edit.queue, queue.settings()) && edit.action != EditAction::Release {
             return Err(REDRIVE_QUEUE);
         }
-        let queue = &mut self.state.queues.get_mut(&*edit.queue).ok_or(UNKNOWN_QUEUE)?.queue;
         let edited = queue.edit(&mut self.context, edit.action, edit.first..edit.end);
         let queues = vec![queue.status(&self.context, 0)];
         Ok(Some(QueueReply::Describe(QueueDescribeReply { queues, changed: edited > 0, edited })))

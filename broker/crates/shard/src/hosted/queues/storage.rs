@@ -84,9 +84,15 @@ fn digest_of(cx: &Cx<'_>, sorted_names: &[&str]) -> u32 {
     digest.max(1)
 }
 
-/// The names of the queues, without those that only track redrives.
+/// The queues, without those that only track redrives.
+fn job_queues(
+    queues: &BTreeMap<Arc<str>, ActiveQueue>,
+) -> impl Iterator<Item = (&Arc<str>, &ActiveQueue)> {
+    queues.iter().filter(|(name, active)| !is_redrive_queue(name, active.queue.settings()))
+}
+
 fn job_queue_names(queues: &BTreeMap<Arc<str>, ActiveQueue>) -> Vec<&str> {
-    queues.keys().map(|name| &**name).filter(|name| !is_redrive_queue(name)).collect()
+    job_queues(queues).map(|(name, _)| &**name).collect()
 }
 
 fn mark_of(cx: &Cx<'_>, name: &str) -> Option<u64> {
@@ -180,8 +186,9 @@ impl PartitionQueuesHandler<'_> {
         };
         let start = self.context.readable.start;
         let missing = (start < aged_end && lacks_queues()).then(|| (start, "".into()));
-        let firsts = queues.iter().map(|(name, active)| (active.queue.first_unfinished(), name));
-        let holders = firsts.filter(|(first, name)| *first < aged_end && !is_redrive_queue(name));
+        let firsts =
+            job_queues(queues).map(|(name, active)| (active.queue.first_unfinished(), name));
+        let holders = firsts.filter(|(first, _)| *first < aged_end);
         let holder = missing.or(holders.min().map(|(first, name)| (first, Arc::clone(name))));
 
         // A topic with the policy `queue` has a retention only if its jobs are meant to expire.
