@@ -13,10 +13,12 @@ use corelog::{
     UNPACKED_BYTES_MAX, pack_batch, partition_of_key,
 };
 use corelog_broker::Broker;
+use corelog_kafka::codec::Records;
+use corelog_kafka::message::{ProduceRequest, ProduceRequestPartition, ProduceRequestTopic};
 use corelog_protocol::batch::{BATCH_HEADER_BYTES, BatchBuilder, BatchView, NewRecord};
 use futures_core::Stream;
 
-use crate::support::raw::RawClient;
+use crate::kafka_nodes::ask;
 use crate::support::{PATIENCE, eventually, real_directory, small_config, with_shards};
 
 /// Waits until the broker's response has moved the consumer to this offset of `t`.
@@ -123,9 +125,13 @@ fn compressed_batches_round_trip() {
 
 #[test]
 fn invalid_compressed_batches_give_typed_errors_and_can_be_skipped() {
-    let Some(host) = Host::start(1) else { return };
+    // Only a broker that does not check them stores such batches.
+    let Some(directory) = real_directory() else { return };
+    let mut config = small_config(directory.path());
+    config.kafka.check_compressed = false;
+    let host = Host { broker: Some(Broker::start(config).unwrap()), _directory: directory };
     let client = host.client();
-    let partition = client.admin().describe_topic("t").expect("it is there").places[0].partition;
+    client.admin().create_topic("t", 1).unwrap();
     let mut builder = BatchBuilder::new(1 << 16, 10);
     for _ in 0..3 {
         let value = Some(&[b'v'; 200][..]);
@@ -147,11 +153,18 @@ fn invalid_compressed_batches_give_typed_errors_and_can_be_skipped() {
         bomb.extend_from_slice(&word.to_le_bytes()[..3]);
         bomb.push(0);
     }
-    let mut raw = RawClient::connect(host.broker().address());
-    raw.produce(partition, &plain);
-    raw.produce(partition, &forge(&bomb));
-    raw.produce(partition, &forge(b"no frame of any codec"));
-    raw.produce(partition, &pack_batch(Compression::Lz4, plain));
+    let garbage = forge(b"no frame of any codec");
+    for batch in [plain.clone(), forge(&bomb), garbage, pack_batch(Compression::Lz4, plain)] {
+        let length = (batch.len() as u32 + 5).to_be_bytes();
+        let records =
+            Records::Bytes([&[0; 8][..], &length, &[255, 255, 255, 255, 2], &batch].concat());
+        let partition_data = vec![ProduceRequestPartition { index: 0, records }];
+        let topic_data =
+            vec![ProduceRequestTopic { name: "t".into(), partition_data, ..Default::default() }];
+        let request =
+            ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 30_000, topic_data };
+        ask(host.broker().kafka_addresses()[0], &request, 9).unwrap();
+    }
 
     let mut consumer = client.consumer();
     consumer.assign("t", 0, Position::Beginning);

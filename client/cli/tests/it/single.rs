@@ -1,8 +1,12 @@
 //! One real broker, and the real binary as its client.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
 use corelog::Client;
 use corelog_broker::Broker;
 use corelog_broker::config::Config;
+use corelog_kafka::message::{Api, encode_request};
 use tempfile::TempDir;
 
 use crate::support::{Ran, command, feed, small_broker, small_config};
@@ -11,7 +15,7 @@ use crate::support::{Ran, command, feed, small_broker, small_config};
 pub struct Single {
     pub client: Client,
     pub address: String,
-    _broker: Broker,
+    broker: Broker,
     pub directory: TempDir,
 }
 
@@ -33,7 +37,14 @@ impl Single {
         let broker = Broker::start(config.clone()).expect("it starts");
         let address = broker.address().to_string();
         let client = Client::builder().address(&address).connect().expect("it connects");
-        Self { client, address, _broker: broker, directory }
+        Self { client, address, broker, directory }
+    }
+
+    /// Sends a request to the Kafka port, and waits until its response begins.
+    pub fn ask_kafka(&self, request: &impl Api, version: i16) {
+        let mut stream = TcpStream::connect(self.broker.kafka_addresses()[0]).unwrap();
+        stream.write_all(&encode_request(request, version, 1, "test")).unwrap();
+        stream.read_exact(&mut [0; 4]).unwrap();
     }
 
     /// Runs a command, whose arguments are separated by spaces.

@@ -4,6 +4,7 @@ use corelog::group::ResetTo;
 use corelog::queue::{QueueConfig, QueueStart};
 use corelog::transaction::TransactionalConfig;
 use corelog::{Header, Offset, Position, Record};
+use corelog_kafka::message::{FetchRequest, FetchRequestPartition, FetchRequestTopic};
 use serde_json::json;
 
 use crate::single::Single;
@@ -142,4 +143,24 @@ fn each_queue_gets_only_the_jobs_that_it_has_not_finished() {
     let unfinished = |queue| target.client.admin().unfinished_jobs("jobs", queue, 0).unwrap();
     assert_eq!(unfinished("mail"), [Offset(10)..Offset(1_440)]);
     assert_eq!(unfinished("print"), [Offset(0)..Offset(1_390)]);
+}
+
+#[test]
+fn copy_replaces_a_topic_that_kafka_consumers_were_reading() {
+    let Some(broker) = Single::start() else { return };
+    broker.json("topic create target --partitions 1");
+    let partitions = vec![FetchRequestPartition::default()];
+    let topics =
+        vec![FetchRequestTopic { topic: "target".into(), partitions, ..Default::default() }];
+    broker.ask_kafka(&FetchRequest { topics, ..Default::default() }, 11);
+    broker.json("topic create source --partitions 1");
+    broker.json("topic delete target --yes");
+
+    for numbers in [0..5, 5..8] {
+        broker.fill("source", 1, numbers);
+        broker.json("topic copy source --to target");
+        assert_eq!(broker.records("target"), broker.records("source"));
+    }
+    let end = broker.client.admin().offsets("target", 0, Position::End).unwrap().found;
+    assert_eq!(end, Offset(1_000_000_008));
 }
