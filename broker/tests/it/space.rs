@@ -29,10 +29,14 @@ struct Site {
 }
 
 fn with_one_and_three_brokers(test: impl Fn(&mut Site) + Sync) {
+    with_segments_of(SEGMENT_BYTES, test);
+}
+
+fn with_segments_of(segment_bytes: u64, test: impl Fn(&mut Site) + Sync) {
     let run = |count| {
         let Some(directory) = real_directory() else { return };
         let mut config = small_config(directory.path());
-        (config.log.segment_bytes, config.log.lanes_per_shard) = (SEGMENT_BYTES, 1);
+        (config.log.segment_bytes, config.log.lanes_per_shard) = (segment_bytes, 1);
         config.network.frame_bytes_max = SEGMENT_BYTES / 4;
         let cluster = LocalCluster::start_each(directory.path(), count, &config, |_, config| {
             if count == 1 {
@@ -132,7 +136,8 @@ impl Site {
     /// Waits until the lane is within I16 on every broker, without the allowance for recent writes.
     #[track_caller]
     fn shrinks_to(&self, live_bytes: u64) {
-        let is_above = |bytes: &u64| *bytes > 2 * live_bytes + 4 * SEGMENT_BYTES;
+        let segment_bytes = self.cluster.config(0).log.segment_bytes;
+        let is_above = |bytes: &u64| *bytes > 2 * live_bytes + 4 * segment_bytes;
         becomes(None, || self.lane_bytes().into_iter().find(is_above));
     }
 
@@ -306,7 +311,8 @@ fn compaction_keeps_the_latest_value_of_each_key_and_drops_tombstones_after_thei
 #[test]
 fn thousand_topics_of_mixed_retentions_stay_within_the_bound_of_their_lane() {
     let rounds = std::env::var("CORELOG_ROUNDS").map_or(2, |text| text.parse().expect("a number"));
-    with_one_and_three_brokers(|site| {
+    // The producer table of smaller segments has no room for 1,001 partitions.
+    with_segments_of(2 * SEGMENT_BYTES, |site| {
         let names: Vec<_> = (0..=1_000).map(|number| format!("t{number}")).collect();
         let stays = |number: usize| number.is_multiple_of(10);
         for (number, name) in names.iter().enumerate() {
@@ -318,7 +324,7 @@ fn thousand_topics_of_mixed_retentions_stay_within_the_bound_of_their_lane() {
             site.create(name, settings);
         }
         for round in 1..=rounds {
-            let value = |number| &[7; 10_000][..if stays(number) { 1_000 } else { 10_000 }];
+            let value = |number| &[7; 20_000][..if stays(number) { 1_000 } else { 20_000 }];
             send(
                 &site.client,
                 (0..).zip(&names).map(|(at, name)| Record::to(name).partition(0).value(value(at))),

@@ -500,6 +500,7 @@ pub fn topic_alter_reply() -> TopicAlterReply {
 pub fn topic_create_compacted() -> TopicCreate {
     let mut settings = TopicSettings::compacted(2);
     (settings.cleanup.lag_ms_min, settings.cleanup.lag_ms_max) = (1_000, Some(60_000));
+    settings.cleanup.tombstone_ms = 86_400_000;
     TopicCreate { settings, ..topic_create() }
 }
 

@@ -59,7 +59,7 @@ use crate::process::monitor::Monitor;
 use crate::process::periodic_thread::PeriodicThread;
 use crate::process::start::{Prepared, Resources};
 use crate::process::start_error::StartError;
-use crate::process::{log_queue, marker, security, watchdog};
+use crate::process::{log_queue, security, watchdog};
 
 /// How often the data directories' age counter is incremented. If a disk is restored from a copy that is more recent
 /// than this interval, the broker may not notice the restore.
@@ -218,17 +218,9 @@ impl Driver {
         housekeeping::warn_of_shared_pool_cores(config, &cores);
         tracing::info!(%address, shards, cluster = %format_args!("{:032x}", identity.cluster.0),
             io = %io_backend, "broker ready");
-        let (groups_max, throttle_watch) =
-            (config.admin.series_max as usize, ThrottleWatch::new(&devices, &config.log));
-        let on_founded = marker::writer(config, broker.cluster());
-        let monitor_thread = monitor.start(
-            broker.handles(),
-            broker.keyring(),
-            groups_max,
-            throttle_watch,
-            on_founded,
-        );
-        broker.monitor_thread = Some(monitor_thread.map_err(StartError::thread)?);
+        let watch = ThrottleWatch::new(&devices, &config.log);
+        let started = monitor.start(config, &broker, watch);
+        broker.monitor_thread = Some(started.map_err(StartError::thread)?);
         Ok(broker)
     }
 
@@ -286,7 +278,7 @@ impl Driver {
         })
     }
 
-    fn handles(&self) -> Vec<ShardHandle> {
+    pub(crate) fn handles(&self) -> Vec<ShardHandle> {
         self.shards.iter().map(|shard| shard.handle.clone()).collect()
     }
 

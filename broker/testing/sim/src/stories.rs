@@ -23,7 +23,9 @@ struct Story {
 
 impl Story {
     fn begin() -> Self {
-        let mut world = World::with(1, |config| config.log.segment_bytes = 64 << 10);
+        let mut world = World::with(1, |config| {
+            (config.log.segment_bytes, config.producer_retry_ms) = (64 << 10, 0);
+        });
         let client = world.client(0);
         let topic = world.create_topic(client, "orders", 1);
         Self { world, client, partition: topic.places[0].partition }

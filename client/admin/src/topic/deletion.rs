@@ -261,7 +261,12 @@ impl Operation for UndeleteTopic {
         self.check_disk_quotas(session, &deleted)?;
         let undelete = if self.force { Admin::force_undelete_topic } else { Admin::undelete_topic };
         match undelete(&session.admin, deleted.id, self.name()) {
-            Ok(info) => Ok(Topic::from(&info)),
+            Ok(info) => {
+                self.successor_warning(session, &deleted)
+                    .into_iter()
+                    .for_each(|text| session.warn(text));
+                Ok(Topic::from(&info))
+            }
             Err(error) if error.code() == Some(ErrorCode::TopicExists) => Err(self.name_taken()),
             Err(error) => Err(error.into()),
         }

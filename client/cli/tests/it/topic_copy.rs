@@ -158,7 +158,7 @@ fn copy_replaces_a_topic_that_kafka_consumers_were_reading() {
 
     for numbers in [0..5, 5..8] {
         broker.fill("source", 1, numbers);
-        broker.json("topic copy source --to target");
+        broker.json(&format!("topic copy source --to target --from {}", broker.address));
         assert_eq!(broker.records("target"), broker.records("source"));
     }
     let end = broker.client.admin().offsets("target", 0, Position::End).unwrap().found;

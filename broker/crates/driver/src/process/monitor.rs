@@ -20,7 +20,8 @@ use corelog_tuning::Cgroup;
 use super::audit::AuditLog;
 use super::log_queue::LogLosses;
 use super::periodic_thread::PeriodicThread;
-use super::security;
+use super::{marker, security};
+use crate::Driver;
 use crate::config::Config;
 use crate::disk::throttling::ThrottleWatch;
 use crate::executor::command::{Command, ShardHandle};
@@ -100,17 +101,17 @@ impl Monitor {
             (files > files_max / 5 * 4).then_some(Fault::OpenFilesScarce { files, files_max });
     }
 
-    /// Evaluates now, and then periodically from a thread. Calls `on_founded` once the cluster has its first lanes.
+    /// Evaluates now, and then periodically from a thread. Writes the cluster marker once the cluster has its first lanes.
     pub(crate) fn start(
         self: Arc<Self>,
-        shards: Vec<ShardHandle>,
-        keyring: Option<Arc<Keyring>>,
-        groups_max: usize,
+        config: &Config,
+        broker: &Driver,
         mut throttle_watch: ThrottleWatch,
-        mut on_founded: Option<impl FnOnce() + Send + 'static>,
     ) -> io::Result<PeriodicThread> {
+        let (shards, groups_max) = (broker.handles(), config.admin.series_max as usize);
+        let mut on_founded = marker::writer(config, broker.cluster());
         self.lock().shards.clone_from(&shards);
-        self.lock().keyring = keyring;
+        self.lock().keyring = broker.keyring();
         let mut rounds = 0;
         let mut work = move || {
             // The first report needs an inventory. If a later inventory does not finish in time, it continues in the

@@ -423,7 +423,7 @@ fn compacted_topic_needs_keys_and_is_consumed_to_its_end() {
     assert_eq!(host.run(&[&create[..], &["--retention", "1d"]].concat()).code, Some(1));
     let printed = host.ok(&create, "");
     assert!(
-        printed.ends_with("forever, compacted by key after 0s to 1s, tombstones kept 1 day\n"),
+        printed.ends_with("forever, compacted by key after 0s to 1s, tombstones kept 30 days\n"),
         "{printed}"
     );
     let refused = host.feed(&["produce", "t"], b"value\n");

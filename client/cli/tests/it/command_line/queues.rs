@@ -317,5 +317,5 @@ fn refused_queue_leaves_no_topic_behind_or_says_so() {
 fn queue_of_a_user_is_listed_even_if_its_name_looks_like_that_of_a_redrive() {
     let Some(host) = Host::start() else { return };
     host.succeeds("queue create t --queue redrive-20270109");
-    assert!(host.succeeds("queue list").contains("redrive-20270109"));
+    assert!(host.succeeds("queue list t").contains("redrive-20270109"));
 }

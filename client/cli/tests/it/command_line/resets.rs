@@ -13,7 +13,7 @@ fn partition_without_a_commit_is_counted_in_the_preview_and_not_moved_by_a_shift
     ok("produce t --partition 1", "b\nc\n");
     ok("group reset g t --to end --partition 0", "");
 
-    let preview = ok("group reset g t --to end --partition 1 --dry-run", "");
+    let preview = ok("group reset g t --to end --partition 1 --dry-run --json", "");
     assert!(preview.contains("The group skips 2 records"), "{preview}");
     let shifted: Value =
         serde_json::from_str(&ok("group reset g t --shift 0 --yes --json", "")).unwrap();

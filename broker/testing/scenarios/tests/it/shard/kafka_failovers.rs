@@ -15,6 +15,7 @@ use corelog_kafka::message::{
 use corelog_protocol::ids::{BrokerId, LaneId};
 use corelog_shard::event::Event;
 use corelog_sim::cluster::{Cluster, number};
+use corelog_sim::scene::{batch, kafka_produce};
 
 use super::world::Client;
 
@@ -38,6 +39,13 @@ fn begun() -> Cluster {
     cluster.create_topic("t", 3, None, MOMENT);
     call(&mut cluster, 0, JAVA, 2, &find_coordinator()).expect("a response");
     cluster
+}
+
+/// Stores seven records in a partition of "t". Only its leader accepts them.
+fn fill(cluster: &mut Cluster, index: i32) {
+    for broker in 0..3 {
+        call(cluster, broker, JAVA, 9, &kafka_produce("t", index, &batch("x", 7)));
+    }
 }
 
 fn connect(cluster: &mut Cluster, broker: usize, software: &str) -> Client {
@@ -113,6 +121,7 @@ fn only_clients_that_need_leader_epochs_get_them() {
 #[test]
 fn committed_leader_epoch_above_that_of_the_metadata_is_returned_as_unknown() {
     let mut cluster = begun();
+    fill(&mut cluster, 0);
     let coordinator = coordinator(&mut cluster);
     let metadata = call(&mut cluster, 0, FRANZ_GO, 13, &all_topics()).expect("a response");
     let current = metadata.topics[0].partitions[0].leader_epoch;
@@ -191,6 +200,7 @@ fn failed_offset_fetch_makes_each_client_ask_again() {
 #[test]
 fn librdkafkas_admin_client_gets_offsets_from_any_broker_and_never_the_error_that_crashes_it() {
     let mut cluster = begun();
+    fill(&mut cluster, 1);
     let coordinator = coordinator(&mut cluster);
     let other = (coordinator + 1) % 3;
     let fetch = |cluster: &mut Cluster, broker, software, partitions: Option<Vec<i32>>| {

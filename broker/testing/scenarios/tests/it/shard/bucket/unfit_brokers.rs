@@ -14,6 +14,8 @@ use super::reading::evicted;
 use super::scene::{HOUR_MS, Scene, attachment};
 
 const DAY_MS: i64 = 24 * HOUR_MS.cast_signed();
+/// A few of these are less than the hour from which a startup delays expiry by itself.
+const STEP_MS: i64 = 10 * 60_000;
 /// Long enough for a fault to be recognized, and for the leadership transfers.
 const HANDOVER: Nanos = Nanos::from_secs(25);
 
@@ -34,18 +36,24 @@ impl Scene {
 }
 
 #[test]
-fn clock_that_is_days_ahead_expires_nothing_and_gives_its_leaderships_away() {
+fn clock_that_is_ahead_expires_nothing_and_gives_its_leaderships_away() {
+    run_with_clock_ahead(DAY_MS);
+    run_with_clock_ahead(STEP_MS);
+}
+
+/// The retention is three steps, and the clock is four ahead.
+fn run_with_clock_ahead(step_ms: i64) {
     let (mut scene, partition) = evicted();
-    scene.configure("retention.ms", &(3 * DAY_MS).to_string());
+    scene.configure("retention.ms", &(3 * step_ms).to_string());
     scene.produce(partition, "on the disks");
 
-    scene.restart_with_clocks([0, 4 * DAY_MS, 0]);
+    scene.restart_with_clocks([0, 4 * step_ms, 0]);
     assert_eq!(scene.leader(partition), 1);
     scene.pass(HANDOVER);
     assert!(!scene.leads_anything(1));
     assert_eq!(scene.values(partition), ["the first record", "on the disks"]);
 
-    scene.cluster.world(1).now.wall.0 -= 4 * DAY_MS;
+    scene.cluster.world(1).now.wall.0 -= 4 * step_ms;
     scene.pass(HANDOVER);
     assert_eq!(scene.leader(partition), 1);
     assert_eq!(scene.values(partition), ["the first record", "on the disks"]);
@@ -68,7 +76,7 @@ fn draining_broker_takes_restore_points_if_only_its_clock_is_right() {
 
 #[test]
 fn broker_that_trusts_its_own_clock_is_caught() {
-    let scenario = clock_that_is_days_ahead_expires_nothing_and_gives_its_leaderships_away;
+    let scenario = || run_with_clock_ahead(STEP_MS);
     assert!(catch_unwind(|| planted::with(Bug::OwnClockTrusted, scenario)).is_err());
 }
 
@@ -76,14 +84,14 @@ fn broker_that_trusts_its_own_clock_is_caught() {
 fn records_of_a_clock_that_was_behind_keep_their_age_and_expire_by_the_majority() {
     let mut scene = Scene::new();
     let partition = scene.partitions[1];
-    scene.configure("retention.ms", &(3 * DAY_MS).to_string());
+    scene.configure("retention.ms", &(3 * STEP_MS).to_string());
 
-    scene.restart_with_clocks([0, -4 * DAY_MS, 0]);
+    scene.restart_with_clocks([0, -4 * STEP_MS, 0]);
     scene.produce(partition, "fresh");
-    scene.restart_with_clocks([0, 4 * DAY_MS, 0]);
+    scene.restart_with_clocks([0, 4 * STEP_MS, 0]);
     assert_eq!(scene.values(partition), ["fresh"]);
 
-    scene.restart_with_clocks([4 * DAY_MS, 4 * DAY_MS, 0]);
+    scene.restart_with_clocks([4 * STEP_MS, 4 * STEP_MS, 0]);
     let query = corelog_protocol::message::OffsetsQuery::bounds(partition);
     assert_eq!(scene.query(query).log_start.0, 1);
 }

@@ -124,6 +124,8 @@ fn denied_topic_stays_closed_by_its_kafka_id() {
 fn kafka_fetch_with_a_replica_id_is_the_fetch_of_a_consumer() {
     let mut scene = scene_with_exception();
     let client = scene.kafka(0, "shop");
+    // The first fetch notes in the metadata that the topic is read.
+    scene.kafka_call(client, 12, &kafka_fetch("orders", 0, 0));
     let before = scene.stored();
     for (topic, expected) in
         [("secret", KafkaError::TOPIC_AUTHORIZATION_FAILED), ("orders", KafkaError::NONE)]
