@@ -13,6 +13,7 @@ use corelog_base::planted::{Bug, is_planted};
 use corelog_protocol::batch::highest_timestamp;
 use corelog_protocol::entry::{EntryHeader, EntryKind};
 use corelog_protocol::ids::{Lsn, PartitionId};
+use corelog_protocol::lost::LOST_MARK;
 
 use super::active_index::ActiveIndex;
 use crate::format::footer::{IndexEntry, IndexPartition, SegmentIndex, Trailer};
@@ -71,7 +72,8 @@ pub struct Indexed {
     pub position: u64,
     pub bytes: u64,
     pub time: i64,
-    /// Highest timestamp of the batch's records, or `i64::MIN` if the batch has no records or its records are lost.
+    /// Highest timestamp of the batch's records, or `i64::MIN` if the batch has no records. If its records are lost,
+    /// the append time stands in, so that a search for them stops there instead of skipping them silently.
     pub timestamp_max: i64,
 }
 
@@ -79,6 +81,9 @@ impl Indexed {
     /// Extracts the indexed fields of a batch. `head` holds the entry's body, at least up to the end of the batch
     /// header. If the body is corrupt, `head` is empty.
     pub fn of(header: &EntryHeader, head: &[u8], position: u64) -> Self {
+        let is_lost = head.get(4..8).is_none_or(|mark| mark == LOST_MARK);
+        let timestamp_max =
+            if is_lost { Some(header.append_time) } else { highest_timestamp(head) };
         Self {
             base: header.base_offset.0,
             next: header.next_offset().0,
@@ -86,7 +91,7 @@ impl Indexed {
             position,
             bytes: header.entry_bytes() as u64,
             time: header.append_time,
-            timestamp_max: highest_timestamp(head).unwrap_or(i64::MIN),
+            timestamp_max: timestamp_max.unwrap_or(i64::MIN),
         }
     }
 }
