@@ -58,6 +58,9 @@ func runEpisode(worker *worker, number int) {
 	e := &episode{Rand: rand.New(rand.NewPCG(worker.seed, uint64(number))), worker: worker, number: number, prefix: fmt.Sprintf("e%d-", number)}
 	defer e.cleanUp()
 	e.createFirstTopics()
+	if subject := subjects[number%len(subjects)]; &subject[0] != &recordSteps[0] && &subject[0] != &topicSteps[0] {
+		e.fillPartitions()
+	}
 	e.anchorGroups()
 	var steps []step
 	for _, step := range slices.Concat(commonSteps, subjects[number%len(subjects)]) {

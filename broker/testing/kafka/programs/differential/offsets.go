@@ -51,7 +51,7 @@ func (e *episode) newCommit(oddity string, lowestVersion int16) *kmsg.OffsetComm
 	for _, chosen := range e.choose(oddity) {
 		topic := kmsg.OffsetCommitRequestTopic{Topic: chosen.name, TopicID: topicAlias(chosen.name)}
 		for _, index := range chosen.partitions {
-			offset := kmsg.OffsetCommitRequestTopicPartition{Partition: index, Offset: e.Int64N(1000), LeaderEpoch: -1}
+			offset := kmsg.OffsetCommitRequestTopicPartition{Partition: index, Offset: e.Int64N(e.partition(chosen.name, index).filled + 1), LeaderEpoch: -1}
 			offset.Metadata = kmsg.StringPtr(string(e.bytes(pick(e, 0, 0, 10, 4096))))
 			switch oddity {
 			case "long metadata":
@@ -124,6 +124,28 @@ func (e *episode) anchorGroups() {
 	for _, broker := range e.worker.brokers {
 		for _, group := range e.allGroups() {
 			broker.call(commitOfOne(group, anchorTopic, 0), 8)
+		}
+	}
+}
+
+// fillPartitions stores at least five records in each partition, so that groups have offsets to commit.
+func (e *episode) fillPartitions() {
+	for range 5 {
+		request := &kmsg.ProduceRequest{Version: 9, Acks: -1, TimeoutMillis: timeoutMs}
+		for _, topic := range e.topics {
+			produced := kmsg.ProduceRequestTopic{Topic: topic.name}
+			for index := range topic.partitions {
+				records := kmsg.ProduceRequestTopicPartition{Partition: int32(index), Records: seal(e.newBatch("uncompressed", 0))}
+				produced.Partitions = append(produced.Partitions, records)
+			}
+			request.Topics = append(request.Topics, produced)
+		}
+		e.ask(request, "")
+	}
+	e.refreshOffsets()
+	for _, topic := range e.topics {
+		for _, partition := range topic.partitions {
+			partition.filled = partition.end
 		}
 	}
 }

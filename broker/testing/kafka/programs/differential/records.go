@@ -35,6 +35,8 @@ const (
 
 type partition struct {
 	start, end int64
+	// The end before any group began. Corelog refuses a commit beyond the end, and markers make the ends differ.
+	filled int64
 	// The last batch that the idempotent producer has stored here, or nil.
 	last *kmsg.RecordBatch
 }

@@ -55,6 +55,12 @@ func (e *episode) shareSession() {
 func (e *episode) newShareSession() *shareSession {
 	chosen := e.choose("")[0]
 	s := &shareSession{episode: e, group: e.newName("share"), topic: chosen.name, partition: chosen.partitions[0]}
+	// Kafka has no dead-letter topic by default.
+	noLetters := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: "errors.deadletterqueue.topic.name", Value: kmsg.StringPtr("")}
+	group := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: s.group, Configs: list(noLetters)}
+	for _, broker := range e.worker.brokers {
+		broker.call(&kmsg.IncrementalAlterConfigsRequest{Resources: list(group)}, 1)
+	}
 	s.first = e.partition(s.topic, s.partition).end
 	e.ask(version(e, startOfOne(s.group, s.topic, s.partition, s.first), 0), "")
 

@@ -452,6 +452,16 @@ impl Member {
             let offset = u64::try_from(offset).ok();
             cx.count("checked Kafka offsets fetched");
             let commit = offset.map(|offset| (offset, metadata.as_deref().unwrap_or_default()));
+            // A member's commit always has metadata. A position without is the log start, in place of no commit.
+            if commit
+                .is_some_and(|(start, text)| text.is_empty() && start > 0 && !cx.may_expire(place))
+            {
+                cx.violated(Violation::new(
+                    "no skip",
+                    format!("{place:?} has no commit, and starts at {offset:?}"),
+                ));
+            }
+            let commit = commit.filter(|(_, text)| !text.is_empty());
             check_unless_lost(cx, check.offsets.check_fetched(place, reply.sent_at, commit));
             if self.reader.unstarted().any(|unstarted| unstarted == place) {
                 client.metadata.on_committed_epoch(place, epoch);
