@@ -65,7 +65,7 @@ impl Broker {
         uuid: Uuid,
     ) -> Result<&'v Arc<Topic>, KafkaError> {
         let is_allowed = |name: &str| self.may_use_topic(view, operation, name);
-        ids::topic_by_uuid(view, self.identity().cluster, uuid, is_allowed)
+        ids::topic_by_uuid(view, self.cluster(), uuid, is_allowed)
     }
 
     fn may_use_topic(&self, view: &View, operation: Operation, name: &str) -> bool {

@@ -28,7 +28,7 @@ use corelog_base::limits::RETRY_AFTER_MS;
 use corelog_controller::view::View;
 use corelog_protocol::batch::BatchHeader;
 use corelog_protocol::entry::{ENTRY_HEADER_BYTES, EntryHeader, EntryKind};
-use corelog_protocol::ids::Offset;
+use corelog_protocol::ids::{ClusterId, Offset};
 use corelog_protocol::message::{QueueRequest, QueueWatch};
 
 use crate::codec::{DecodeError, Encoded};
@@ -115,6 +115,8 @@ struct Shared {
 /// The values that pass between the shard and the translation. Neither side borrows these values across an `await`.
 struct Mailbox {
     view: Arc<View>,
+    /// The cluster's founding number. A request can arrive before its shard has any metadata, so it starts at 0 then.
+    founding: u64,
     now: Now,
     random: Random,
     room_bytes: usize,
@@ -175,6 +177,7 @@ impl Exchange {
 
         let mailbox = RefCell::new(Mailbox {
             view: Arc::clone(shard.view),
+            founding: shard.view.state().founding(),
             now: shard.now,
             random,
             room_bytes: shard.room_bytes,
@@ -271,6 +274,7 @@ impl Exchange {
         {
             let mut mailbox = self.broker.mailbox();
             mailbox.view = Arc::clone(shard.view);
+            mailbox.founding = mailbox.founding.max(shard.view.state().founding());
             mailbox.now = shard.now;
             mailbox.room_bytes = shard.room_bytes;
             mailbox.wake_at = None;
@@ -349,6 +353,9 @@ impl Exchange {
                 self.pieces.push(piece);
                 self.fetched_bytes += piece.len as usize;
             }
+        }
+        if let Ok(Reply::LiveView(live)) = &result {
+            mailbox.founding = live.view.state().founding();
         }
         mailbox.results.insert(call, result);
     }
@@ -451,6 +458,11 @@ impl Broker {
 
     pub fn identity(&self) -> Identity {
         self.0.identity
+    }
+
+    /// The cluster id that Kafka clients see. It fits every view that this request has seen so far.
+    pub fn cluster(&self) -> ClusterId {
+        crate::ids::kafka_cluster(self.0.identity.cluster, self.mailbox().founding)
     }
 
     pub fn settings(&self) -> Settings {

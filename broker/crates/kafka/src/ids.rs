@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use corelog_controller::LaneAssignment;
 use corelog_controller::topic::Topic;
 use corelog_controller::view::View;
-use corelog_controller::{LaneAssignment, State};
 use corelog_protocol::ids::{ClusterId, PartitionId, TopicId};
 use corelog_protocol::message::is_state_topic;
 
@@ -22,8 +22,8 @@ pub struct Partition {
 
 /// The cluster id that Kafka clients see, also within topic ids. It differs from that of an earlier cluster that was
 /// founded under the same `configured` id.
-pub fn kafka_cluster(configured: ClusterId, metadata: &State) -> ClusterId {
-    ClusterId(configured.0 ^ u128::from(metadata.founding()) << u64::BITS)
+pub fn kafka_cluster(configured: ClusterId, founding: u64) -> ClusterId {
+    ClusterId(configured.0 ^ u128::from(founding) << u64::BITS)
 }
 
 /// Returns the cluster's id as Kafka prints it: 22 characters.

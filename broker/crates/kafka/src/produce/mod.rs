@@ -211,7 +211,11 @@ impl Produces {
                 let topic = match &name {
                     TopicName::Name(name) => ids::topic_by_name(shard.view, name, may_write),
                     TopicName::Id(id) => {
-                        ids::topic_by_uuid(shard.view, shard.identity.cluster, *id, may_write)
+                        let cluster = ids::kafka_cluster(
+                            shard.identity.cluster,
+                            shard.view.state().founding(),
+                        );
+                        ids::topic_by_uuid(shard.view, cluster, *id, may_write)
                     }
                 };
                 arriving.may_change_leader = shard.view.state().brokers().nth(1).is_some()

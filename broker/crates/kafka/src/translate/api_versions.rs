@@ -93,7 +93,7 @@ fn check_destination(broker: &Broker, request: &ApiVersionsRequest) -> Result<()
         return Err(KafkaError::INVALID_REQUEST);
     }
     let is_other_node = view.own_node(identity.shard).is_some_and(|own| own.id != request.node_id);
-    if *cluster != ids::cluster_name(identity.cluster) || is_other_node {
+    if *cluster != ids::cluster_name(broker.cluster()) || is_other_node {
         return Err(KafkaError::REBOOTSTRAP_REQUIRED);
     }
     Ok(())

@@ -74,7 +74,7 @@ pub(super) fn heartbeat_response(
     let assignment = reply.assignment.map(|topics| {
         let topics =
             topics.into_iter().map(|topic| ConsumerGroupHeartbeatResponseTopicPartitions {
-                topic_id: ids::uuid_of(broker.identity().cluster, topic.id, topic.renames),
+                topic_id: ids::uuid_of(broker.cluster(), topic.id, topic.renames),
                 partitions: topic.indexes.into_iter().map(u32::cast_signed).collect(),
             });
         ConsumerGroupHeartbeatResponseAssignment { topic_partitions: topics.collect() }
@@ -138,7 +138,7 @@ fn partition_numbers(
 ) -> Vec<PartitionNumber> {
     let mut numbers = Vec::new();
     for owned in topics {
-        let Some(topic) = ids::topic_id(broker.identity().cluster, owned.topic_id) else {
+        let Some(topic) = ids::topic_id(broker.cluster(), owned.topic_id) else {
             continue;
         };
         let indexes = owned.partitions.iter().filter_map(|index| u32::try_from(*index).ok());
@@ -223,7 +223,7 @@ pub(super) fn describe_assignment(
     topics: Vec<AssignedTopic>,
 ) -> ConsumerGroupDescribeResponseAssignment {
     let topics = topics.into_iter().map(|topic| ConsumerGroupDescribeResponseTopicPartitions {
-        topic_id: ids::uuid_of(broker.identity().cluster, topic.id, topic.renames),
+        topic_id: ids::uuid_of(broker.cluster(), topic.id, topic.renames),
         topic_name: topic.name,
         partitions: topic.indexes.into_iter().map(u32::cast_signed).collect(),
     });

@@ -383,7 +383,7 @@ impl Plan {
         let mut plan = Self::default();
         for &(partition, position) in positions {
             let topic = view.state().topic_of(partition)?;
-            let id = ids::topic_uuid(broker.identity().cluster, topic);
+            let id = ids::topic_uuid(broker.cluster(), topic);
             match plan.topics.last_mut().filter(|last| last.id == id) {
                 Some(last) => last.partition_count += 1,
                 None => plan.topics.push(PlannedTopic {

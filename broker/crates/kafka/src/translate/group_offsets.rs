@@ -545,7 +545,7 @@ fn answer_all(
         }
         let answer = topics.entry(topic.id).or_insert_with(|| OffsetFetchResponseTopics {
             name: topic.name.to_string(),
-            topic_id: ids::topic_uuid(broker.identity().cluster, topic),
+            topic_id: ids::topic_uuid(broker.cluster(), topic),
             partitions: Vec::new(),
         });
         answer.partitions.push(reader.answer(view, *id, index.cast_signed()));

@@ -102,7 +102,7 @@ impl Cluster {
     }
 
     pub fn name(&self) -> String {
-        ids::cluster_name(self.broker.identity().cluster)
+        ids::cluster_name(self.broker.cluster())
     }
 
     /// The node that clients should send admin requests to. On any broker, shard 0 forwards these requests to the
@@ -152,7 +152,7 @@ impl Cluster {
     }
 
     pub fn uuid_of(&self, topic: &Topic) -> Uuid {
-        ids::topic_uuid(self.broker.identity().cluster, topic)
+        ids::topic_uuid(self.broker.cluster(), topic)
     }
 
     /// The lane and the placement of one partition.

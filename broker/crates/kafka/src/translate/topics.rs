@@ -106,7 +106,7 @@ pub(super) async fn create_topics(
                 answer.configs = Some(created_configs(broker, view, &new.configs));
             }
             if let Some(id) = *id {
-                answer.topic_id = ids::uuid_of(broker.identity().cluster, id, 0);
+                answer.topic_id = ids::uuid_of(broker.cluster(), id, 0);
                 warn_of_missing_replicas(topic, answer.replication_factor);
             }
         }
@@ -258,7 +258,7 @@ pub(super) async fn delete_topics(
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
     let view = confirmed_view(broker).await;
-    let cluster = broker.identity().cluster;
+    let cluster = broker.cluster();
     let by_name =
         |name| DeleteTopicsRequestDeleteTopicState { name: Some(name), ..Default::default() };
     let topics = request.topic_names.into_iter().map(by_name).chain(request.topics).collect();

@@ -151,7 +151,7 @@ impl Play {
         let owner = world.client(0);
         let topic = world.create_topic(owner, requests::TOPIC, 2);
         world.hang_up(owner);
-        let cluster = ids::kafka_cluster(CLUSTER, world.nodes[0].shard.view().state());
+        let cluster = ids::kafka_cluster(CLUSTER, world.nodes[0].shard.view().state().founding());
         let known = Known { topic_id: ids::uuid_of(cluster, topic.id, 0), ..Known::default() };
         let connections =
             (0..3).map(|index| Connection::open(&mut world, index % usize::from(shards))).collect();

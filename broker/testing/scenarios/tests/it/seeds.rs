@@ -94,6 +94,12 @@ fn metadata_request_damaged_in_transit_fails_no_record() {
 }
 
 #[test]
+fn topic_ids_are_the_same_in_a_response_of_a_shard_that_had_no_metadata_yet() {
+    let plan = Plan::draw(208_273_606, 3, length_default(3)).with_queues().with_kafka();
+    assert_eq!(run_plan(plan, Bug::None, false).violation, None);
+}
+
+#[test]
 fn retried_batches_are_stored_once_and_in_order() {
     assert_eq!(stories::retries(), Ok(()));
 }

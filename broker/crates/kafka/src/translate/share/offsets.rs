@@ -68,7 +68,7 @@ fn find_partition(
 }
 
 fn uuid_of(broker: &Broker, topic: Result<&Topic, GroupFailure>) -> Uuid {
-    topic.map(|topic| ids::topic_uuid(broker.identity().cluster, topic)).unwrap_or_default()
+    topic.map(|topic| ids::topic_uuid(broker.cluster(), topic)).unwrap_or_default()
 }
 
 pub async fn describe_share_group_offsets(

@@ -15,7 +15,7 @@ use corelog_base::limits::KAFKA_OPEN_BATCHES_MAX;
 use corelog_kafka::codec::Encoded;
 use corelog_kafka::{
     ClientFamily, Exchange, FetchSession, GroupTimes, Identity, Produces, ShareSession,
-    Surroundings, TopicList, ids,
+    Surroundings, TopicList,
 };
 use corelog_protocol::frame::FrameKind;
 
@@ -138,7 +138,7 @@ fn surroundings<'a>(
 ) -> Surroundings<'a> {
     let config = &*cx.config;
     let identity = Identity {
-        cluster: ids::kafka_cluster(config.cluster, cx.view.state()),
+        cluster: config.cluster,
         broker: config.broker,
         shard: config.shard,
         shards: config.shards,

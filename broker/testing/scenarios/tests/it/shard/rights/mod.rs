@@ -130,7 +130,7 @@ impl Scene {
     }
 
     fn uuid(&mut self, topic: &str) -> Uuid {
-        let cluster = kafka_cluster(CLUSTER, self.world.nodes[0].shard.view().state());
+        let cluster = kafka_cluster(CLUSTER, self.world.nodes[0].shard.view().state().founding());
         uuid_of(cluster, self.world.describe(self.superuser, topic).id, 0)
     }
 
