@@ -2,11 +2,13 @@
 
 import json
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 from .. import downloads, processes
 from ..processes import Process
 from ..results import FAILED, PASSED, SKIPPED
 from ..trial import needs
+from .clients import kcat
 
 OUTCOMES = {"PASS": PASSED, "FAIL": FAILED, "SKIP": SKIPPED}
 
@@ -71,7 +73,7 @@ def franz_go(trial):
         run_tests(trial, program, env, "^Test")
 
 
-@needs(downloads.sarama, downloads.toxiproxy)
+@needs(downloads.sarama, downloads.toxiproxy, downloads.kcat)
 def sarama(trial):
     """Sarama's functional tests, always with five brokers behind proxies"""
     with trial.cluster(brokers=5, nodes="brokers", auto_create_topics=False, first_advertised_port=SARAMA_FIRST_PORT) as cluster:
@@ -86,4 +88,10 @@ def sarama(trial):
         toxiproxy = Process(command, trial.folder / "toxiproxy.log")
         processes.wait_until(lambda: "Starting Toxiproxy HTTP server" in toxiproxy.output(), 60, "the proxies listen")
         env = {"TOXIPROXY_ADDR": f"http://127.0.0.1:{port}", "KAFKA_VERSION": downloads.KAFKA}
-        run_tests(trial, downloads.sarama(), env, "^Test")
+
+        # Some tests commit offsets up to 10 without producing, which Corelog refuses. kcat waits until the tests have created the topics.
+        with ThreadPoolExecutor() as pool:
+            fills = [pool.submit(kcat, cluster, "-P", "-t", topic, "-p", "0", stdin="record\n" * 10) for topic in ["test.1", "test.4"]]
+            run_tests(trial, downloads.sarama(), env, "^Test")
+        for fill in fills:
+            fill.result()
