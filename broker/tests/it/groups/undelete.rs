@@ -1,4 +1,5 @@
 //! Clients that keep running while their topic is deleted and undeleted.
+
 use corelog_kafka::message::{FetchRequest, FetchRequestPartition, FetchRequestTopic};
 
 use super::*;
@@ -26,7 +27,14 @@ fn members_continue_at_their_committed_offsets() {
         member.commit().wait().unwrap();
 
         let id = host.delete("t");
-        until(|| idle(&mut member) == 0);
+        until(|| {
+            // A member that names the topic reports that it is missing, sooner or later.
+            match member.recv_blocking(Duration::ZERO) {
+                Ok(record) => assert!(record.is_none()),
+                Err(failed) => assert!(matches!(failed.error, Error::UnknownTopic(_)), "{failed}"),
+            }
+            member.assignment().is_empty()
+        });
         assert!(host.committed().is_empty());
 
         host.admin().undelete_topic(id, "t").unwrap();
