@@ -45,7 +45,12 @@ impl Reader {
             }
         }
 
-        assert_eq!(scene.commit(index, self.position), NONE);
+        let mut outcome = scene.commit(index, self.position);
+        if outcome == KafkaError::NOT_COORDINATOR {
+            scene.settle();
+            outcome = scene.commit(index, self.position);
+        }
+        assert_eq!(outcome, NONE);
         let (lost, skipped_start, skipped_end) = scene.misses(index);
         assert_eq!(lost + skipped_end - skipped_start, self.missed_count);
     }
@@ -106,6 +111,19 @@ impl Scene {
         self.cluster.pass(super::SECOND);
         self.cluster.restart(broker);
         self.settle();
+
+        // The consumer does not follow partition leaders. A broker that has failed repeatedly gets its lanes back late.
+        while self
+            .cluster
+            .shard(0)
+            .view()
+            .state()
+            .lanes()
+            .iter()
+            .any(|lane| lane.leader_id() != Some(lane.replicas[0].broker))
+        {
+            self.settle();
+        }
     }
 }
 
