@@ -224,7 +224,7 @@ fn commit_that_loses_against_the_timeout_is_told_that_it_is_fenced() {
 fn stable_offset_is_neither_stale_after_a_commit_nor_unstable_for_ever() {
     let mut kafka = Kafka::new();
     let read = kafka.scene.cluster.shard(0).view().topic("t").unwrap().partition(0).unwrap();
-    (0..9).for_each(|_| _ = kafka.scene.produce(read, "input"));
+    (0..9).for_each(|_| kafka.scene.produce(read, "input"));
     let (group_id, groups) = (kafka.scene.group_at(2).name, kafka.scene.connect_kafka(2));
     let wanted = OffsetFetchRequestTopic { name: "t".into(), partition_indexes: vec![0] };
     let fetch = OffsetFetchRequest {
