@@ -136,7 +136,7 @@ fn churn(world: &mut World, topics: std::ops::Range<u32>) {
         let purge = TopicDelete { purge: true, ..TopicDelete::of(&name) };
         assert_eq!(world.call(admin, 1, &purge).kind, FrameKind::TopicDeleteReply);
         world.hang_up(admin);
-        // At a higher rate, the groups that have yet to expire would fill the shard's share for them.
+        // Idle groups expire after a week. With shorter pauses, they would exceed the shard's memory limit for groups.
         pass_hours(world, 8);
     }
     pass_hours(world, 10 * 24);

@@ -1,4 +1,4 @@
-//! Gives a group a position in the partitions in which it has not committed, where it could only lose records without one.
+//! Answers OffsetFetch with the log start for a partition without a commit, if all its records are newer than the group.
 //!
 //! Many clients commit only after they have received a record, and start at the end if there is no commit. They skip what
 //! was written to a new partition before they noticed it, and to a quiet one while they restarted. If a partition has

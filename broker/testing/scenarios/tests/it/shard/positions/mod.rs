@@ -431,7 +431,7 @@ fn kafka_group_starts_at_the_log_start_of_a_younger_topic_even_if_members_join_l
 }
 
 #[test]
-fn kafka_group_has_no_position_in_a_younger_topic_that_it_does_not_read() {
+fn offset_fetch_returns_no_offset_for_a_new_topic_without_a_subscriber() {
     let mut scene = Scene::new();
     scene.join();
     scene.cluster.create_topic("other", 1, None, SECOND);
@@ -443,7 +443,7 @@ fn kafka_group_has_no_position_in_a_younger_topic_that_it_does_not_read() {
 }
 
 #[test]
-fn quiet_partition_without_a_commit_is_read_from_its_start_unless_it_has_older_records() {
+fn offset_fetch_returns_the_log_start_only_if_all_records_are_newer_than_the_group() {
     let mut scene = Scene::new();
     scene.produce(2, 3);
     scene.cluster.pass(SECOND);
