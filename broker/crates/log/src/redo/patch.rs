@@ -108,7 +108,7 @@ pub async fn patch_segment(
             })
             .filter(|header| header.position == position && fits(header));
         let length = disk_header.map_or(0, |disk_header| disk_header.length).max(journaled.length);
-        let found = read_part(disk, file, position, blocks(length.into())).await;
+        let mut found = read_part(disk, file, position, blocks(length.into())).await;
 
         let restored = restore(&found.bytes, disk_header, fragments);
 
@@ -127,6 +127,7 @@ pub async fn patch_segment(
         patched.has_read_error |= has_read_error;
         patched.may_hide_entries |= has_read_error || is_header_damaged;
         if on_damage == OnDamage::Overwrite || !(has_read_error || is_header_damaged) {
+            clear_torn_fragment(disk, file, &mut found, &restored, fragments).await?;
             patched.write_groups += u64::from(write_changes(disk, file, &found, &restored).await?);
         }
     }
@@ -234,6 +235,24 @@ fn scan(row: &Row, blocks: &[u8]) -> Option<ScannedWriteGroup> {
         }
     });
     first
+}
+
+/// Zeros the place of a torn fragment, before the fragment is copied there. If a crash tore that copy too, the fragment and
+/// the write group could otherwise complete each other, and the next replay would have a different result.
+async fn clear_torn_fragment(
+    disk: &Disk,
+    file: FileId,
+    found: &mut Part,
+    restored: &[u8],
+    fragments: &[Fragment<'_>],
+) -> Result<(), DiskError> {
+    let is_torn = |last: &&Fragment<'_>| !last.was_durable && !last.is_intact_in(restored);
+    let Some(torn) = fragments.last().filter(is_torn) else { return Ok(()) };
+    let mut cleared = found.bytes.clone();
+    cleared[torn.range()].fill(0);
+    write_changes(disk, file, found, &cleared).await?;
+    found.bytes = cleared;
+    disk.fsync(file).await
 }
 
 /// Writes the blocks that differ or were unreadable. Returns whether there were any. The other blocks may hold durable

@@ -79,3 +79,12 @@ fn crash_during_a_replay_changes_nothing() {
     let nested = Effort { samples: 8, nest_every: 60, nest_depth: 2, ..EFFORT };
     assert!(crash_everywhere(workloads::journal_killed, nested).recoveries_crashed > 10);
 }
+
+#[test]
+fn crash_during_the_replay_of_a_torn_fragment_changes_nothing() {
+    // With this seed, the fragment and its write group are torn in different places, and the replay is then torn too.
+    let seed = 208_270_000;
+    let effort = Effort { exhaustive_max: 5, samples: 16, nest_every: 64, nest_depth: 1 };
+    sweep(&workloads::journal_stop(seed, 1).unwrap(), &effort, seed, &mut Count::default())
+        .unwrap();
+}
