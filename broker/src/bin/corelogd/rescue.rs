@@ -28,8 +28,8 @@ pub struct RecoverArguments {
     /// Only shows what the new cluster would contain and what would be missing.
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
-    /// Accepts the loss of missing files. If one of a broker's directories is not listed, also accepts the loss of that
-    /// directory and its lanes.
+    /// Accepts the loss of missing files, and of records that only a damaged replica has. If one of a broker's
+    /// directories is not listed, also accepts the loss of that directory and its lanes.
     #[arg(long, alias = "accept-lost-files")]
     accept_loss: bool,
     /// Continues even if the cluster's bucket has more data than these directories, or cannot be read.

@@ -78,7 +78,8 @@ impl Recovery {
     /// if all survivors are on this host.
     ///
     /// # Errors
-    /// If the surveys omit a survivor on this host, are stale, or are not all from the same cluster.
+    /// If the surveys omit a survivor on this host, are stale, or are not all from the same cluster. Also if the
+    /// recovery would discard readable records, unless the operator accepts that.
     pub fn prepare(mut survivors: Survivors, mut surveys: Vec<Survey>) -> Result<Self, StartError> {
         if surveys.is_empty() {
             survivors.check_none_is_left_out()?;
@@ -86,7 +87,7 @@ impl Recovery {
         } else {
             survivors.adopt(&surveys)?;
         }
-        let plan = Plan::new(surveys)?;
+        let plan = Plan::new(surveys, survivors.iter().any(|it| it.accepts_lost_files))?;
         Ok(Self { survivors, jumps: OffsetJumps::new(plan.metadata(), 1), plan })
     }
 

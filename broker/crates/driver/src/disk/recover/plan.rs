@@ -45,7 +45,7 @@ struct Choice {
 }
 
 impl Plan {
-    pub fn new(mut surveys: Vec<Survey>) -> Result<Self, ConfigError> {
+    pub fn new(mut surveys: Vec<Survey>, accepts_loss: bool) -> Result<Self, ConfigError> {
         surveys.sort_by_key(|survey| (survey.number, survey.incarnation.0));
         for (one, next) in surveys.iter().zip(surveys.iter().skip(1)) {
             let (first, second) = (one.number, next.number);
@@ -94,7 +94,14 @@ impl Plan {
             let route = Route { source: source.lane, target, partitions: vec![partition] };
             metadata.switch_lanes(&route, copy.map(|copy| copy.position.epoch).unwrap_or_default());
         }
-        Ok(Self { surveys, choices, metadata, known_partition_end, moved })
+
+        let plan = Self { surveys, choices, metadata, known_partition_end, moved };
+        match plan.discards() {
+            lines if lines.is_empty() || accepts_loss => Ok(plan),
+            lines => {
+                Err(ConfigError(lines + "Nothing was changed. To proceed, add --accept-loss."))
+            }
+        }
     }
 
     pub fn cluster(&self) -> ClusterId {
@@ -173,25 +180,32 @@ impl Plan {
         writeln!(f, "Each lane keeps its newest intact replica. The brokers delete the others.")
     }
 
-    /// Writes a line for each lane that is missing, damaged or incomplete. Returns whether every lane is intact.
-    fn write_flaws(&self, f: &mut fmt::Formatter<'_>) -> Result<bool, fmt::Error> {
-        let mut is_whole = true;
+    /// Returns one line for each lane in which a replica that is not kept has newer records than the one that is.
+    fn discards(&self) -> String {
+        let mut lines = String::new();
         for Choice { lane, copy, .. } in &self.choices {
             let is_longer =
                 |other: &LaneCopy| copy.is_some_and(|kept| other.position > kept.position);
             let passed_over =
                 self.surveys.iter().find(|it| it.copy_of(*lane).is_some_and(is_longer));
             if let Some(Survey { number, .. }) = passed_over {
-                is_whole = false;
-                writeln!(
-                    f,
+                lines += &format!(
                     "Lane {lane} has newer records on broker {number}, whose replica is damaged or \
-                     incomplete. These records will be discarded, so first save them with `corelogd inspect \
-                     --export`: {}.",
+                     incomplete. The recovery discards them, so first save them with `corelogd inspect \
+                     --export`: {}.\n",
                     self.partitions_in(*lane)
-                )?;
+                );
             }
+        }
+        lines
+    }
 
+    /// Writes a line for each lane that is missing, damaged or incomplete. Returns whether every lane is intact.
+    fn write_flaws(&self, f: &mut fmt::Formatter<'_>) -> Result<bool, fmt::Error> {
+        let discards = self.discards();
+        f.write_str(&discards)?;
+        let mut is_whole = discards.is_empty();
+        for Choice { lane, copy, .. } in &self.choices {
             let flaw = match copy {
                 None => "is not on any survivor. It starts empty",
                 Some(copy) if copy.is_damaged => {
@@ -334,14 +348,14 @@ mod tests {
         let second = survey(2, &[(1, 3, 90), (2, 3, 10)]);
         let mut fifth = survey(5, &[(1, 4, 50), (2, 3, 9), (3, 1, 1)]);
         fifth.metadata.apply(&Command::Upgrade { version: 2 });
-        let plan = Plan::new(vec![fifth.clone(), second.clone()]).unwrap();
+        let plan = Plan::new(vec![fifth.clone(), second.clone()], false).unwrap();
 
         assert_eq!(leaders(&plan), [2, 1, 2, 1]);
         assert_eq!(plan.metadata().version(), fifth.metadata.version());
         assert!(plan.to_string().contains("Lane 4 is not on any survivor"), "{plan}");
         assert_eq!(State::from_image(&plan.metadata().image()).as_ref(), Ok(plan.metadata()));
 
-        let other_host = Plan::new(vec![second, fifth]).unwrap();
+        let other_host = Plan::new(vec![second, fifth], false).unwrap();
         assert_eq!(
             (other_host.cluster(), other_host.metadata()),
             (plan.cluster(), plan.metadata())
@@ -349,14 +363,17 @@ mod tests {
     }
 
     #[test]
-    fn equal_logs_are_spread_and_a_damaged_one_is_passed_over() {
+    fn equal_logs_are_spread_and_a_longer_damaged_one_is_discarded_only_with_consent() {
         let logs = [1, 2, 3, 4].map(|lane| (lane, 1, 5));
         let mut surveys = vec![survey(1, &logs), survey(2, &logs)];
-        assert_eq!(leaders(&Plan::new(surveys.clone()).unwrap()), [1, 2, 1, 2]);
+        assert_eq!(leaders(&Plan::new(surveys.clone(), false).unwrap()), [1, 2, 1, 2]);
 
         surveys[0].lanes[0].is_damaged = true;
         surveys[0].lanes[0].position.end = Lsn(6);
-        let plan = Plan::new(surveys).unwrap();
+        let error = Plan::new(surveys.clone(), false).unwrap_err();
+        assert!(error.0.contains("Lane 1 has newer records") && error.0.contains("--accept-loss"));
+
+        let plan = Plan::new(surveys, true).unwrap();
         assert_eq!(leaders(&plan), [2, 1, 1, 2]);
         assert!(plan.to_string().contains("Lane 1 has newer records on broker 1"), "{plan}");
     }
@@ -374,7 +391,7 @@ mod tests {
             };
             survey.partitions = vec![copy(1, 100), copy(2, length)];
 
-            let plan = Plan::new(vec![survey]).unwrap();
+            let plan = Plan::new(vec![survey], false).unwrap();
             assert_eq!(State::from_image(&plan.metadata().image()).as_ref(), Ok(plan.metadata()));
             plan.metadata().topic("orders").unwrap().assignments[0].lane.0
         };
@@ -384,10 +401,10 @@ mod tests {
     #[test]
     fn surveys_of_two_clusters_or_two_of_one_broker_are_refused() {
         let foreign = Survey { cluster: 8, ..survey(2, &[]) };
-        let error = Plan::new(vec![survey(1, &[]), foreign]).unwrap_err();
+        let error = Plan::new(vec![survey(1, &[]), foreign], false).unwrap_err();
         assert!(error.0.contains("different clusters"), "{error}");
 
-        let error = Plan::new(vec![survey(1, &[]), survey(1, &[])]).unwrap_err();
+        let error = Plan::new(vec![survey(1, &[]), survey(1, &[])], false).unwrap_err();
         assert!(error.0.contains("Two surveys"), "{error}");
     }
 }
