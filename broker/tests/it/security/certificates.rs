@@ -29,7 +29,9 @@ impl Site {
         let authority = TestAuthority::generate();
         let mut config = small_config(folder);
         config.tls.client_ca = folder.join("clients.pem");
-        config.tls.principal = naming.to_owned().try_into().unwrap();
+        if !naming.is_empty() {
+            config.tls.principal = naming.to_owned().try_into().unwrap();
+        }
         fs::write(&config.tls.client_ca, authority.pem()).unwrap();
 
         let cluster = LocalCluster::start_secure(folder, brokers, &config).unwrap();
@@ -130,6 +132,20 @@ fn rules_for_whole_subjects_work_as_in_kafka() {
 
     let as_openssl_prints_it = site.add(Permission::Deny, "CN=shop, OU=test, O=acme", "deny-test");
     assert_eq!(as_openssl_prints_it.unwrap_err().code(), Some(ErrorCode::InvalidConfig));
+}
+
+#[test]
+fn deny_of_a_common_name_is_refused_unless_the_operator_has_chosen_the_naming() {
+    for (naming, expected) in [("", Some(ErrorCode::InvalidConfig)), ("DEFAULT", None)] {
+        let Some(folder) = real_directory() else { return };
+        let site = Site::start(folder.path(), 1, naming);
+        site.await_name(0, "test", Ok(TEST));
+        for name in ["CN=shop", "O=acme,OU=test,CN=shop"] {
+            let outcome = site.add(Permission::Deny, name, "deny-test");
+            assert_eq!(outcome.err().and_then(|error| error.code()), expected);
+        }
+        site.add(Permission::Deny, TEST, "deny-test").unwrap();
+    }
 }
 
 #[test]

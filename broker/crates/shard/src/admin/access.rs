@@ -7,7 +7,7 @@ use corelog_api::{AdminRequest, Refusal};
 use corelog_controller::Change;
 use corelog_controller::access::{AccessTable, Credentials};
 use corelog_protocol::ErrorCode;
-use corelog_protocol::access::{Quota, QuotaEntity, QuotaKind};
+use corelog_protocol::access::{Permission, Quota, QuotaEntity, QuotaKind};
 use corelog_protocol::message::{
     ACCESS_ENTRY_BYTES_MAX, ACCESS_PAGE_MAX, AccessChange, AccessDescribe, AccessDescribeReply,
     AccessEdit, AccessQuestion, AccessSubject, AdminCall, UserInfo,
@@ -20,6 +20,12 @@ const NEVER_MATCHES: Refusal = Refusal::new(
     "no certificate can have this name under the brokers' `tls.principal`, so it would never match: \
      with \"cn\" write CN=shop, with \"uri\" URI=..., with \"DEFAULT\" the whole subject, like \
      CN=shop,OU=prod,O=acme, and with mapping rules their result",
+);
+
+const DENY_OF_PARTIAL_SUBJECT: Refusal = Refusal::new(
+    ErrorCode::InvalidConfig,
+    "this Deny would probably stop no client: name the whole subject, with its CN first, like \
+     CN=shop,OU=prod,O=acme; if this is the whole subject, set `tls.principal = \"DEFAULT\"` to confirm it",
 );
 
 const CPU_QUOTA_NEEDS_UPGRADE: Refusal = Refusal::new(
@@ -69,8 +75,18 @@ fn check_certificate_name(cx: &Cx<'_>, edit: &AccessEdit) -> Result<(), Refusal>
     let is_new =
         matches!(edit, AccessEdit::AddRule(_) | AccessEdit::AddMember(_) | AccessEdit::SetQuota(_));
     let state = cx.view.state();
-    if is_new && !state.can_match(principal, state.naming_of(&cx.config.options)) {
-        return Err(NEVER_MATCHES.about(Detail::Principal(principal.as_str().into())));
+    let naming = state.naming_of(&cx.config.options);
+    let about = || Detail::Principal(principal.as_str().into());
+    if is_new && !state.can_match(principal, naming) {
+        return Err(NEVER_MATCHES.about(about()));
+    }
+
+    // An operator who has not chosen a naming may expect common names, and a Deny that misses lets the client in.
+    if matches!(edit, AccessEdit::AddRule(rule) if rule.permission == Permission::Deny)
+        && cx.config.options.has_default_naming
+        && naming.is_some_and(|naming| naming.trailing_common_name(principal).is_some())
+    {
+        return Err(DENY_OF_PARTIAL_SUBJECT.about(about()));
     }
     Ok(())
 }
