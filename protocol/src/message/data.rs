@@ -352,8 +352,9 @@ pub enum OffsetSearch {
     Backlog,
     /// The first offset that is read from the disks. Older records are only in the bucket.
     LocalStart,
-    /// The offset at which a Kafka client began to fetch after it had last asked for the partition's bounds. The number
-    /// is a checksum of the client's account. Only a partition whose oldest records have been deleted keeps track.
+    /// The offset at which a Kafka client that is now at `search_start` began to fetch, after it had asked for the
+    /// partition's bounds. The number is a checksum of the client's account. Only a partition whose oldest records have
+    /// been deleted keeps track.
     ReaderStart(u32),
 }
 

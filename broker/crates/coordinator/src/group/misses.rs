@@ -38,8 +38,7 @@ impl GroupHandler<'_> {
 
             // Without a recorded start, the consumer never reset its position: it had read the deleted records, but not
             // committed them.
-            let missed =
-                old.offset..offset_at.filter(|start| *start <= new.offset).unwrap_or_default();
+            let missed = old.offset..offset_at.unwrap_or_default();
             if deleted(&missed) > 0 {
                 lost_now += deleted(&missed);
                 skipped = missed;

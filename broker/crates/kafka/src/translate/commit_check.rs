@@ -28,7 +28,7 @@ impl CommitCheck {
         // If a request names a partition twice, the last offset counts.
         let offsets: BTreeMap<_, _> = offsets.collect();
         let search = OffsetSearch::ReaderStart(broker.subject().account().checksum());
-        let Some(bounds) = ask_bounds(broker, offsets.keys().copied(), search).await else {
+        let Some(bounds) = ask_bounds(broker, offsets.clone().into_iter(), search).await else {
             return Self::default();
         };
 

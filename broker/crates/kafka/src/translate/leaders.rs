@@ -11,7 +11,7 @@ use corelog_base::limits::{CLUSTER_VERSION_0_7, PARTITIONS_PER_REQUEST_MAX};
 use corelog_controller::Topic;
 use corelog_controller::view::View;
 use corelog_protocol::ErrorCode;
-use corelog_protocol::ids::{LaneId, PartitionId};
+use corelog_protocol::ids::{LaneId, Offset, PartitionId};
 use corelog_protocol::message::{
     GROUPS_TOPIC, GroupRemoveMember, GroupRequest, OffsetSearch, OffsetsAnswer, OffsetsQuery,
     group_home,
@@ -73,7 +73,7 @@ fn lane_of(view: &View, partition: PartitionId) -> Option<LaneId> {
 /// not answer. Returns `None` if the cluster version is too old for such requests.
 pub(super) async fn ask_bounds(
     broker: &Broker,
-    partitions: impl Iterator<Item = PartitionId>,
+    search_starts: impl Iterator<Item = (PartitionId, Offset)>,
     search: OffsetSearch,
 ) -> Option<BTreeMap<PartitionId, OffsetsAnswer>> {
     let view = broker.view();
@@ -81,8 +81,8 @@ pub(super) async fn ask_bounds(
         return None;
     }
     let mut by_lane: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for partition in partitions {
-        let query = OffsetsQuery { search: Some(search), ..OffsetsQuery::bounds(partition) };
+    for (partition, search_start) in search_starts {
+        let query = OffsetsQuery { partition, search: Some(search), search_start };
         by_lane.entry(lane_of(&view, partition)).or_default().push(query);
     }
     let count: usize = by_lane.values().map(Vec::len).sum();

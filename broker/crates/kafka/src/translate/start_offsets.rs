@@ -5,6 +5,7 @@
 //! nothing from before the group began, its start is right for every reset policy. Otherwise only the client knows.
 
 use corelog_api::kafka_group::Unstarted;
+use corelog_protocol::ids::Offset;
 use corelog_protocol::message::{CommittedOffset, OffsetSearch};
 
 use super::leaders::ask_bounds;
@@ -14,7 +15,7 @@ pub(super) async fn start_offsets(
     broker: &Broker,
     Unstarted { since_ms, older, newer }: Unstarted,
 ) -> impl Iterator<Item = CommittedOffset> {
-    let all = older.iter().chain(&newer).copied();
+    let all = older.iter().chain(&newer).map(|partition| (*partition, Offset(0)));
     let bounds =
         ask_bounds(broker, all, OffsetSearch::AppendTime(since_ms)).await.unwrap_or_default();
 

@@ -3,9 +3,9 @@
 //! - The controller learns which topics they read, so that a later topic of the same name starts above their positions.
 //! - A coordinator learns where they began to fetch, and so which records they have missed. A fetch names no group, but
 //!   every Kafka client asks for a partition's bounds before it resets its position, and its next fetch shows where it
-//!   has gone. Clients are told apart by their accounts.
+//!   has gone. Clients are told apart only by their accounts, so several starts are kept for each account.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corelog_base::account::Account;
@@ -18,8 +18,10 @@ use corelog_protocol::message::FetchPartition;
 use crate::Cx;
 use crate::lanes::partitions::ReadTimes;
 
-/// The most entries in each table. Together they take less than 1 MiB.
+/// The most entries in each table. Together they take less than 2 MiB.
 const READERS_MAX: usize = 16_384;
+/// The number of starts that are kept for each account and partition.
+const STARTS_MAX: usize = 4;
 /// The time between two checks that the metadata lists a partition's topic as being read, and between two reports.
 const CHECK_EVERY: Nanos = Nanos::from_secs(60);
 const REPORT_AGAIN_AFTER: Nanos = Nanos::from_millis(500);
@@ -30,21 +32,23 @@ const REPORTED_MAX: usize = 1_024;
 
 #[derive(Debug, Default)]
 pub(crate) struct KafkaReaders {
-    /// The partitions and account checksums that have asked for the bounds, and have not fetched since.
-    awaiting_fetch: BTreeSet<(PartitionId, u32)>,
-    starts: BTreeMap<(PartitionId, u32), Offset>,
+    /// The partitions and account checksums that have asked for the bounds, and have not reset a position since, each
+    /// with the end that it was told.
+    awaiting_fetch: BTreeMap<(PartitionId, u32), Offset>,
+    /// The newest start comes first. An unused slot is 0, from which a consumer has missed nothing.
+    starts: BTreeMap<(PartitionId, u32), [Offset; STARTS_MAX]>,
     /// The topics to report at the end of the step, each with the highest end of its partitions.
     unreported: BTreeMap<TopicId, Offset>,
 }
 
 impl KafkaReaders {
     /// Called when a client asks for the bounds of a partition whose oldest records have been deleted.
-    pub fn on_bounds(&mut self, partition: PartitionId, account: &Account) {
+    pub fn on_bounds(&mut self, partition: PartitionId, account: &Account, end: Offset) {
         // Monitoring tools ask without ever fetching. A consumer's entry is needed for only a round trip.
         if self.awaiting_fetch.len() >= READERS_MAX {
             self.awaiting_fetch.clear();
         }
-        self.awaiting_fetch.insert((partition, account.checksum()));
+        self.awaiting_fetch.insert((partition, account.checksum()), end);
     }
 
     /// Called when a Kafka client fetches at an offset that is in range.
@@ -72,13 +76,29 @@ impl KafkaReaders {
             return;
         }
         let reader = (id, account.checksum());
-        let is_unknown = self.starts.get(&reader).is_none_or(|start| *start < bounds.log_start);
-        if self.awaiting_fetch.remove(&reader) || may_have_reset && is_unknown {
-            // The lowest partition ids are the most likely to belong to purged topics.
-            if self.starts.len() >= READERS_MAX {
-                self.starts.pop_first();
-            }
-            self.starts.insert(reader, wanted.offset);
+        if may_have_reset && self.start_of(reader, Offset(u64::MAX)) < Some(bounds.log_start) {
+            self.add_start(reader, wanted.offset);
+        }
+
+        // A fetch between the bounds comes from another client of the account. One at the end may do so too, while the
+        // client that has asked goes on at the log start.
+        let is_at_bound = |end: &Offset| wanted.offset <= bounds.log_start || wanted.offset >= *end;
+        if self.awaiting_fetch.get(&reader).is_some_and(is_at_bound) {
+            self.awaiting_fetch.remove(&reader);
+            self.add_start(reader, bounds.log_start);
+            self.add_start(reader, wanted.offset);
+        }
+    }
+
+    fn add_start(&mut self, reader: (PartitionId, u32), start: Offset) {
+        // The lowest partition ids are the most likely to belong to purged topics.
+        if self.starts.len() >= READERS_MAX {
+            self.starts.pop_first();
+        }
+        let starts = self.starts.entry(reader).or_default();
+        if !starts.contains(&start) {
+            starts.rotate_right(1);
+            starts[0] = start;
         }
     }
 
@@ -98,7 +118,9 @@ impl KafkaReaders {
         (!ends.is_empty()).then_some(Change::TopicsRead { ends, now: cx.now.wall })
     }
 
-    pub fn start_of(&self, partition: PartitionId, account_checksum: u32) -> Option<Offset> {
-        self.starts.get(&(partition, account_checksum)).copied()
+    /// The highest start of the account from which a client can have reached `position`. If that is another client's
+    /// start, too many records count as missed, which is safer than too few.
+    pub fn start_of(&self, reader: (PartitionId, u32), position: Offset) -> Option<Offset> {
+        self.starts.get(&reader)?.iter().copied().filter(|start| *start <= position).max()
     }
 }

@@ -285,7 +285,11 @@ impl OffsetsHandler<'_> {
                     answer.log_start = bounds.log_start.min(answer.committed_end);
                 }
                 if query.search.is_none() && answer.jumps.count(Offset(0)..answer.log_start) > 0 {
-                    self.kafka_readers.on_bounds(query.partition, job.loan.account());
+                    self.kafka_readers.on_bounds(
+                        query.partition,
+                        job.loan.account(),
+                        answer.stable_end,
+                    );
                 }
                 job.answers.push(answer);
                 continue;
@@ -371,7 +375,9 @@ impl Searching {
         let offset_at = match search {
             Some(OffsetSearch::LogEnd) => Some(bounds.next_offset),
             Some(OffsetSearch::LocalStart) => lane.log().disk_start(partition),
-            Some(OffsetSearch::ReaderStart(reader)) => kafka_readers.start_of(partition, reader),
+            Some(OffsetSearch::ReaderStart(reader)) => {
+                kafka_readers.start_of((partition, reader), start)
+            }
             _ => None,
         };
         let mut answer = OffsetsAnswer {

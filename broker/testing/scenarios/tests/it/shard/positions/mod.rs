@@ -131,6 +131,12 @@ impl Scene {
 
     /// Resets a position as a Kafka client does, and returns the new one.
     fn reset(&mut self, index: i32, timestamp: i64) -> i64 {
+        let offset = self.ask_bound(index, timestamp);
+        self.fetch(index, offset).unwrap();
+        offset
+    }
+
+    fn ask_bound(&mut self, index: i32, timestamp: i64) -> i64 {
         let partitions = vec![ListOffsetsRequestPartition {
             partition_index: index,
             timestamp,
@@ -138,9 +144,7 @@ impl Scene {
         }];
         let topics = vec![ListOffsetsRequestTopic { name: "t".into(), partitions }];
         let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-        let offset = self.kafka(self.place(index).1, 7, &request).topics[0].partitions[0].offset;
-        self.fetch(index, offset).unwrap();
-        offset
+        self.kafka(self.place(index).1, 7, &request).topics[0].partitions[0].offset
     }
 
     fn trim(&mut self, index: i32, before: u64) {
@@ -321,6 +325,29 @@ fn consumer_that_goes_on_at_the_log_start_has_lost_records_but_skipped_none() {
     assert_eq!(scene.reset(index, EARLIEST), 10);
     assert_eq!(scene.commit(index, 1_000), NONE);
     assert_eq!((scene.misses(index), scene.skipped_in_health()), ((5, 0, 0), None));
+}
+
+#[test]
+fn other_readers_of_the_account_neither_hide_a_jump_nor_inflate_it() {
+    let (mut scene, index) = Scene::overtaken();
+    assert_eq!(scene.ask_bound(index, LATEST), 1_000);
+    scene.fetch(index, 250).unwrap();
+    scene.fetch(index, 1_000).unwrap();
+
+    scene.produce(index, 50);
+    assert_eq!([scene.reset(index, LATEST), scene.reset(index, EARLIEST)], [1_050, 10]);
+    assert_eq!(scene.commit(index, 1_020), NONE);
+    assert_eq!(scene.misses(index), (5, 10, 1_000));
+}
+
+#[test]
+fn reader_of_the_account_at_the_end_does_not_hide_a_loss() {
+    let (mut scene, index) = Scene::overtaken();
+    assert_eq!(scene.ask_bound(index, EARLIEST), 10);
+    scene.fetch(index, 1_000).unwrap();
+    scene.fetch(index, 10).unwrap();
+    assert_eq!(scene.commit(index, 500), NONE);
+    assert_eq!(scene.misses(index), (5, 0, 0));
 }
 
 #[test]
